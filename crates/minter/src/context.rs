@@ -3,7 +3,8 @@
 //! [`MintContext`] lasts as long as the process. [`Setup`] adds one refresh configuration, which is
 //! enough for validation. [`Attempt`] adds a deadline, without which nothing can be sent.
 //!
-//! The parts of `MintContext` do not import this module. Code that needs an `Attempt` builds on it.
+//! The modules that define the fields of `MintContext` do not import this one, which avoids cycles.
+//! Other modules add their own methods to `Setup` and `Attempt`.
 
 use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
@@ -82,7 +83,8 @@ impl<'a> Setup<'a> {
         }
     }
 
-    /// Checks the path in the material `file`, if it exists.
+    /// Checks the path of a token file in the material item named `file`. `None` if the path is
+    /// allowed, or if there is no such item.
     pub(crate) fn check_path(&self, file: &'static str) -> Option<FieldError> {
         let problem = self.check_token_file(self.material.get(file)?);
         problem
@@ -102,8 +104,8 @@ pub struct Attempt<'a> {
     /// Revocations have their own rate limits and circuit breakers.
     pub(crate) is_revocation: bool,
     pub(crate) deadline: Arc<dyn MintDeadline>,
-    /// The signature of the cluster's assertion, if one was sent. A response that contains it is
-    /// refused.
+    /// The signature of the JWT with which the cluster has authenticated itself, if it sent one. A
+    /// response that contains it is refused, because that JWT would otherwise reach sandboxes.
     pub(crate) signature: OnceLock<Secret>,
 }
 

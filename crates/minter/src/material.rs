@@ -28,12 +28,13 @@ pub struct StrategySchema {
     pub remedy: &'static str,
     /// Whether issuers can revoke its tokens.
     pub is_revocable: bool,
-    /// The fields in the order of a form. Strategies share some parts.
+    /// The fields, in the order in which a form shows them. They are split into groups, so that
+    /// strategies can share a group.
     pub parts: &'static [&'static [MaterialField]],
 }
 
 impl StrategySchema {
-    /// The fields in the order of a form.
+    /// The fields of all groups, in the order in which a form shows them.
     pub fn fields(&self) -> impl Iterator<Item = &'static MaterialField> {
         self.parts.iter().copied().flatten()
     }
@@ -104,7 +105,8 @@ impl MaterialField {
         self
     }
 
-    /// Makes the item required unless `others` are given.
+    /// Documents the item as required unless `others` are given. The strategy's own `check` has to
+    /// enforce that.
     pub const fn or(mut self, others: &'static str) -> Self {
         self.need = Need::Or(others);
         self
@@ -291,7 +293,9 @@ impl<'a> Material<'a> {
         }
     }
 
-    /// Checks that either `whole` is given without any of its `parts`, or all `needed` parts.
+    /// Checks material that can be given in two ways: as one item `whole`, such as a key file, or
+    /// as separate items. With `whole`, none of `parts` may be given. Without it, all of `needed`
+    /// must be.
     pub(crate) fn check_either(
         &self,
         whole: &str,

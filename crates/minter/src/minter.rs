@@ -1,4 +1,6 @@
-//! The issuer client for the rest of a replica.
+//! `HttpMinter`, through which the rest of a replica calls issuers. It implements two traits of the
+//! core crate: `Minter` for scheduled mints and revocations, and `Prober` for requests without a
+//! ticket, such as tests and the last step of a login.
 
 use std::collections::BTreeMap;
 use std::future::ready;
@@ -34,8 +36,8 @@ use crate::{Error, login, material, strategy};
 /// Maximum number of scopes of one refresh.
 const SCOPES_MAX: usize = 64;
 
-/// The lifetime of a token that has none left according to the issuer. The token may be about to
-/// expire, or 0 may stand for "no expiry".
+/// The lifetime that is assumed if the issuer reports 0. That can mean "no expiry", but the token
+/// may also be about to expire.
 const ZERO_LIFETIME_FALLBACK: Duration = Duration::from_secs(60);
 
 /// The remedy for an endpoint that does not answer.
@@ -169,6 +171,8 @@ fn check_scope(scope: &str) -> Result<(), MaterialError> {
 impl Minter for HttpMinter {
     fn admit(&self, mint: DueMint<'_>) -> BoxFuture<'static, Admission> {
         let limiter = self.limiter(mint);
+
+        // Somebody is waiting for this mint, so an open circuit breaker allows its next probe now.
         if mint.is_attended
             && let Some(limiter) = &limiter
         {
@@ -212,6 +216,8 @@ impl Minter for HttpMinter {
             .map_err(|failure| crate::identity::with_trust_remedy(&setup, failure))?;
         let mut minted = attempt.refuse_echoed_assertion(minted)?;
 
+        // Check whether the issuer has ignored a narrowing, unless the strategy has already found
+        // that.
         if minted.excess.is_none() {
             minted.excess = narrow::excess(&order.config, &minted);
         }
@@ -237,6 +243,9 @@ impl Prober for HttpMinter {
     async fn probe(&self, order: MintOrder) -> Probed {
         let endpoint = self.reach(&order).await;
         let is_unreachable = matches!(endpoint, Some(Err(_)));
+
+        // The result is discarded, so a test must not use up a refresh token or a single-use
+        // assertion.
         let mint = if is_unreachable || order.config.is_spent_by_a_check() {
             None
         } else {
@@ -308,7 +317,8 @@ impl Prober for HttpMinter {
 }
 
 impl HttpMinter {
-    /// Tests whether all endpoints of a mint answer. Stops at the first one that does not.
+    /// Tests whether all endpoints of a mint answer. Stops at the first one that does not. `None`
+    /// if the mint calls no endpoint, as with `exec`.
     async fn reach(&self, order: &MintOrder) -> Option<Result<String, Failure>> {
         let setup = self.setup(&order.config, &order.secrets);
         if let Err(failure) = check_endpoint(&setup, &order.config.token_url) {
@@ -328,11 +338,13 @@ impl HttpMinter {
     }
 }
 
-/// Checks the endpoint again before it is used: the allowed endpoints may have changed.
+/// Checks the endpoint again before it is used, because the allowed endpoints may have changed
+/// since the refresh was configured.
 fn check_endpoint(setup: &Setup<'_>, url: &str) -> Result<(), Failure> {
     strategy::admit(setup, url).map_err(|refused| unreached(setup, NoAnswer::Refused(refused)))
 }
 
+/// The failure for an endpoint that is not allowed or does not respond.
 fn unreached(setup: &Setup<'_>, no: NoAnswer) -> Failure {
     let redactor = Redactor::default();
     let mut failure = setup.classifier(&redactor, Proof::Static).no_answer(no);

@@ -39,13 +39,15 @@ impl Redactor {
         if secret.is_empty() {
             return;
         }
-        let form: String = byte_serialize(secret).collect();
-        let strict = form.replace('+', "%20");
+
+        // A form encodes a space as `+`, and a URL as `%20`.
+        let form_encoded: String = byte_serialize(secret).collect();
+        let url_encoded = form_encoded.replace('+', "%20");
         let forms = [
             secret.to_vec(),
-            strict.to_ascii_lowercase().into_bytes(),
-            strict.into_bytes(),
-            form.into_bytes(),
+            url_encoded.to_ascii_lowercase().into_bytes(),
+            url_encoded.into_bytes(),
+            form_encoded.into_bytes(),
             STANDARD_NO_PAD.encode(secret).into_bytes(),
             URL_SAFE_NO_PAD.encode(secret).into_bytes(),
         ];
@@ -60,8 +62,9 @@ impl Redactor {
 
     /// Like [`clean`](Self::clean), for a value that is used later, such as a scope.
     ///
-    /// Tokens often contain public parts, such as the id of their account. So the value is changed
-    /// only if it has at least half of a long secret, or is a short one.
+    /// Tokens often contain public parts, such as the id of their account. So the value is redacted
+    /// only if it contains at least half of a long secret, or equals a secret that is shorter than
+    /// [`WINDOW`].
     pub(crate) fn clean_value(&self, value: &str) -> String {
         let line = one_line(value);
         let reveals = |form: &[u8]| {

@@ -20,7 +20,8 @@ const FILE_MAX: usize = 64 << 10;
 pub(crate) struct AllowedCommands {
     configured: BTreeMap<String, CommandLine>,
     directory: Option<PathBuf>,
-    /// The commands that the directory had when it last responded.
+    /// The commands from the last listing of the directory. They stay in use if a later listing
+    /// hangs.
     listed: Mutex<BTreeMap<String, CommandLine>>,
 }
 
@@ -66,6 +67,7 @@ fn read_command(path: &Path) -> Option<(String, CommandLine)> {
 
     match parse(path) {
         Ok(mut line) => {
+            // An earlier release may have saved this command with an unsafe `PATH`.
             if is_saved_login(name, &line) {
                 restrict(&mut line);
             }

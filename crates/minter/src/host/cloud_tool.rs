@@ -19,8 +19,8 @@ pub enum CloudTool {
 }
 
 impl CloudTool {
-    /// Records the tenant of an `az` command, which cannot have both `--subscription` and
-    /// `--tenant`.
+    /// The environment variable that records the tenant of an `az` command, for the suggested
+    /// `az login`. The command itself cannot have both `--subscription` and `--tenant`.
     pub const TENANT_VARIABLE: &str = "EVERMINT_LOGIN_TENANT";
 
     /// The name of its program.
@@ -73,6 +73,8 @@ impl CloudTool {
             .iter()
             .any(|word| word == "application-default");
 
+        // `option` selects the account in `line`. The login command repeats its value after
+        // `prefix`.
         let (command, option, prefix) = match self {
             Self::Gcloud if uses_default_credentials => {
                 return "gcloud auth application-default login".to_owned();

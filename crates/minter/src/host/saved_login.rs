@@ -1,8 +1,10 @@
 //! Restricts the commands that `--from-existing` saves for the login of a cloud's tool.
 //!
-//! The replica runs them outside any sandbox, and a shell's `PATH` often has directories of a
-//! project that isolated programs can write. What such a command has to remember is in its
-//! environment, because replicas of 0.1.5 ignore a file with an unknown field.
+//! The replica runs them outside any sandbox. A shell's `PATH` often includes directories of a
+//! project, to which an isolated program can write, so the commands get a shorter `PATH`.
+//!
+//! Additional data about a command is stored in its environment variables and not in new fields,
+//! because replicas of 0.1.5 ignore a command file with an unknown field.
 
 use std::path::Path;
 
@@ -11,17 +13,17 @@ use crate::host::command::CommandLine;
 
 const SYSTEM_PATH: &str = "/usr/local/bin:/usr/bin:/bin";
 
-/// The further directories of the `PATH` without which the tool failed.
+/// The variable that records the additional `PATH` directories without which the tool failed.
 const NEEDED_PATH_VARIABLE: &str = "EVERMINT_LOGIN_PATH";
 
 impl CommandLine {
     /// Limits the `PATH` to the program's own directory, those in `needed`, and the system's.
     pub fn limit_path(&mut self, needed: &str) {
-        let own = self
+        let program_directory = self
             .command
             .first()
             .and_then(|program| Path::new(program).parent()?.to_str());
-        let mut path = vec![own.unwrap_or_default(), needed, SYSTEM_PATH];
+        let mut path = vec![program_directory.unwrap_or_default(), needed, SYSTEM_PATH];
         path.retain(|part| !part.is_empty());
 
         self.env.insert("PATH".to_owned(), path.join(":"));
@@ -49,8 +51,9 @@ fn is_hash(text: &str) -> bool {
     text.len() == 16 && text.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
-/// Corrects a command that 0.1.5 has saved: it has the shell's whole `PATH`, and lets gcloud copy
-/// its output to its log. Later commands stay as they are.
+/// Corrects a command that release 0.1.5 has saved. Such a command has the shell's whole `PATH`,
+/// and lacks the format attribute `[private]`, without which gcloud copies the token to its log.
+/// Commands of later releases stay as they are.
 pub(super) fn restrict(line: &mut CommandLine) {
     let needed = line.env.get(NEEDED_PATH_VARIABLE).cloned();
     line.limit_path(&needed.unwrap_or_default());

@@ -1,10 +1,11 @@
-//! Enforces the deadline of a mint until directly before the request is written (guarantee G2).
+//! Enforces the deadline of a mint until directly before the request is written (guarantee G2 in
+//! `docs/internals/invariants.md`).
 //!
 //! [`within_deadline`] checks the deadline in every poll and drops the work once it has passed.
 //! [`DeadlineBody`] checks it again directly before the bytes are written: the HTTP connection
 //! requests the body in the same poll that writes it. So a process that is stopped after
-//! connecting, and continues after the deadline, sends nothing. Before that, it lets the leader
-//! confirm the ticket, if the mint uses up its material.
+//! connecting, and continues after the deadline, sends nothing. If the mint uses up its material,
+//! the body first has the leader confirm the ticket.
 //!
 //! [`SendRight`] coordinates both: the body takes it before it returns its bytes, and a cancelled
 //! request revokes it. Only one of them succeeds, so a request that is reported as unsent is never
@@ -171,6 +172,7 @@ impl http_body::Body for DeadlineBody {
         if self.content.is_none() {
             return Poll::Ready(None);
         }
+
         let confirmed = if self.deadline.passed() {
             Err(NotWritten::TooLate)
         } else {
@@ -180,6 +182,8 @@ impl http_body::Body for DeadlineBody {
         if let Err(error) = confirmed {
             return Poll::Ready(Some(Err(error)));
         }
+
+        // The confirmation can take seconds, so check the deadline again.
         if self.deadline.passed() || !self.right.take() {
             return Poll::Ready(Some(Err(NotWritten::TooLate)));
         }

@@ -49,6 +49,8 @@ impl EndpointPattern {
                 host_fits && (port.is_none() || *port == url.port_or_known_default())
             }
             Pattern::Prefix(prefix) => {
+                // The prefix must end at a path segment: `/prod` matches `/prod/token`, but not
+                // `/production`.
                 let rest = url.path().strip_prefix(prefix.path());
                 prefix.origin() == url.origin()
                     && rest.is_some_and(|rest| {

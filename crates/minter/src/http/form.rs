@@ -73,6 +73,7 @@ impl EncodedForm {
                 continue;
             }
 
+            // Append `"name":"value"`.
             for (text, end) in [(&*name, &b":"[..]), (&value, b"")] {
                 let quoted = Zeroizing::new(serde_json::to_vec(text).unwrap_or_default());
                 append(&mut json.0, &quoted);

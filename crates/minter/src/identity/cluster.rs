@@ -20,9 +20,11 @@ use crate::material::bad_material;
 use crate::oauth::assertion::AssertionClaims;
 
 impl Attempt<'_> {
-    /// An assertion for the subject of the refresh, to be sent to `url`. `target` decides its
-    /// default audience.
+    /// Signs a JWT (an *assertion*) that identifies this refresh to the issuer at `url`. The
+    /// default audience follows from `target`, which is Google's pool provider or else the token
+    /// endpoint.
     pub(crate) fn cluster_assertion(&self, url: &str, target: &str) -> Result<Secret, Failure> {
+        // The request is only described and not sent, so it needs no real signature.
         if self.context.transport.explanation.is_some() {
             return Ok(Secret::from("ASSERTION"));
         }
@@ -66,6 +68,7 @@ impl Attempt<'_> {
         };
         let signature = sign(&key.private, &message).ok_or_else(damaged)?;
 
+        // `refuse_echoed_assertion` later looks for the signature in the response.
         let assertion = Secret::from(format!("{message}.{signature}"));
         self.signature.get_or_init(|| Secret::from(signature));
         Ok(assertion)

@@ -69,13 +69,14 @@ pub(crate) fn check(setup: &Setup<'_>) -> Vec<FieldError> {
     }
 
     if setup.config.identity().is_some() {
-        // Where the identity is the grant, the client may still authenticate with its own secret or
-        // key.
-        let is_client = setup.config.strategy == Strategy::OAuth2ClientCredentials;
+        // An identity replaces stored keys. With client credentials, it authenticates the OAuth
+        // client. In the other strategies it is the grant, so the client may still have its own
+        // secret or key.
+        let identity_is_client = setup.config.strategy == Strategy::OAuth2ClientCredentials;
         let replaced = Vec::from_iter(
             REPLACED
                 .into_iter()
-                .filter(|name| is_client || !name.starts_with("client_")),
+                .filter(|name| identity_is_client || !name.starts_with("client_")),
         );
         errors.extend(
             setup.refuse_if_given(&replaced, "excludes an identity; give one or the other"),
@@ -99,16 +100,17 @@ pub(crate) fn check(setup: &Setup<'_>) -> Vec<FieldError> {
     errors
 }
 
-/// Whether a refresh serves the host's own token, which no parameter makes narrower.
+/// Whether sandboxes get the host's own token, which cannot be narrowed. That is the case unless
+/// the material names a role or an account for which the token is exchanged.
 pub(crate) fn serves_host_token(material: &Material<'_>) -> bool {
-    let narrower = [
+    let exchange_fields = [
         "role_arn",
         "service_account_email",
         "external_account_json",
         "managed_identity_client_id",
     ];
     material.get(IDENTITY).and_then(Identity::named) == Some(Identity::Host)
-        && !narrower.iter().any(|name| material.has(name))
+        && !exchange_fields.iter().any(|name| material.has(name))
 }
 
 /// Adds a remedy when an issuer refuses an identity, and makes the refusal retryable.
@@ -118,6 +120,9 @@ pub(crate) fn serves_host_token(material: &Material<'_>) -> bool {
 pub(crate) fn with_trust_remedy(setup: &Setup<'_>, mut failure: Failure) -> Failure {
     use FailureClass::{ConfigRefused, GrantRefused, UnknownRefusal};
     let is_refusal = matches!(failure.class, ConfigRefused | GrantRefused | UnknownRefusal);
+
+    // The trust policy need not be the cause if the request was narrowed, and the host's own
+    // failures already have their remedy.
     if !is_refusal || setup.config.narrowing.is_some() || failure.kind == FailureKind::HostIdentity
     {
         return failure;
@@ -145,6 +150,8 @@ pub(crate) fn with_trust_remedy(setup: &Setup<'_>, mut failure: Failure) -> Fail
             _ => "add a federated credential for the managed identity to the application",
         }
         .to_owned(),
+        // Without an identity, the class stays. An assertion from a file is sent again until the
+        // file changes, which the issuer may refuse.
         (None, _) if setup.material.has("assertion_file") && failure.class == UnknownRefusal => {
             let once = "an issuer that accepts each identity token once needs a \
                         new one for each mint, which `--identity cluster` gives";

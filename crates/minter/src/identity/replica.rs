@@ -14,12 +14,14 @@ use crate::minter::HttpMinter;
 use crate::strategy::refresher;
 
 impl HttpMinter {
-    /// Sets the source of the cluster's key, once the replica has its state. The first call counts.
+    /// Sets the source of the cluster's key, once the replica has its state. Later calls have no
+    /// effect.
     pub fn sign_with(&self, keys: Box<dyn ClusterKeys>) {
         self.context.cluster_keys.get_or_init(|| keys);
     }
 
-    /// What a mint of this refresh needs of the host.
+    /// The token that a mint of this refresh requests from the host; `None` if it does not use the
+    /// host's identity.
     pub fn host_request(
         &self,
         config: &RefreshConfig,

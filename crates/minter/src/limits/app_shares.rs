@@ -1,4 +1,5 @@
-//! Keeps one OAuth app from taking all of an issuer's slots.
+//! Keeps one OAuth app from taking all of an issuer's *slots*, the simultaneous requests that
+//! `issuers.concurrency` allows. A mint needs a [`Share`] before it may wait for a slot.
 //!
 //! Requests that hang hold their slots until the deadline, and no circuit breaker opens before
 //! that. So the last eighth of the slots is reserved: it goes only to an app that has no request
@@ -21,6 +22,7 @@ pub(crate) struct AppShares {
     released: Notify,
 }
 
+/// A workspace, and the hash of a token endpoint and a client id.
 type App = (Workspace, u64);
 
 #[derive(Debug, Default)]
@@ -33,6 +35,7 @@ struct Usage {
 #[derive(Debug, Default)]
 struct AppUsage {
     running: usize,
+    /// Whether the app's latest finished request got a response other than a server error.
     gets_responses: bool,
     /// The mints that wait for a share. They must not block the issuer's own queue.
     queue: Weak<UrgencyQueue>,
@@ -54,7 +57,7 @@ impl AppShares {
         }
     }
 
-    /// `None` if the requester's app has to wait.
+    /// Takes a share for one request; `None` if the requester's app has to wait.
     pub(crate) fn try_take(self: &Arc<Self>, requester: &Requester) -> Option<Share> {
         let app = app_of(requester);
         let mut usage = self.usage();
@@ -73,9 +76,9 @@ impl AppShares {
     /// The queue of the requester's app. Only its head should call [`room`](Self::room).
     pub(crate) fn queue(&self, requester: &Requester) -> Arc<UrgencyQueue> {
         let mut usage = self.usage();
-        let own = usage.apps.entry(app_of(requester)).or_default();
-        let queue = own.queue.upgrade().unwrap_or_default();
-        own.queue = Arc::downgrade(&queue);
+        let app_usage = usage.apps.entry(app_of(requester)).or_default();
+        let queue = app_usage.queue.upgrade().unwrap_or_default();
+        app_usage.queue = Arc::downgrade(&queue);
         queue
     }
 
@@ -92,13 +95,14 @@ impl AppShares {
     }
 
     fn has_room(&self, usage: &Usage, app: &App) -> bool {
-        let Some(own) = usage.apps.get(app) else {
+        let Some(app_usage) = usage.apps.get(app) else {
             return true;
         };
         let reserved = self.slots / 8;
-        own.running == 0
-            || usage.total + reserved < self.slots
-            || (own.gets_responses && own.running < self.slots / 2)
+        let has_unreserved_slot = usage.total + reserved < self.slots;
+        let may_use_reserve = app_usage.running == 0
+            || (app_usage.gets_responses && app_usage.running < self.slots / 2);
+        has_unreserved_slot || may_use_reserve
     }
 
     fn usage(&self) -> MutexGuard<'_, Usage> {
@@ -109,8 +113,8 @@ impl AppShares {
 impl Share {
     /// Records how the app's latest request has ended.
     pub(crate) fn set_responded(&self, has_responded: bool) {
-        if let Some(own) = self.shares.usage().apps.get_mut(&self.app) {
-            own.gets_responses = has_responded;
+        if let Some(app_usage) = self.shares.usage().apps.get_mut(&self.app) {
+            app_usage.gets_responses = has_responded;
         }
     }
 }
@@ -119,12 +123,12 @@ impl Drop for Share {
     fn drop(&mut self) {
         let mut usage = self.shares.usage();
         usage.total -= 1;
-        if let Some(own) = usage.apps.get_mut(&self.app) {
-            own.running -= 1;
+        if let Some(app_usage) = usage.apps.get_mut(&self.app) {
+            app_usage.running -= 1;
         }
         usage
             .apps
-            .retain(|_, own| own.running > 0 || own.queue.upgrade().is_some());
+            .retain(|_, app_usage| app_usage.running > 0 || app_usage.queue.upgrade().is_some());
         self.shares.released.notify_waiters();
     }
 }

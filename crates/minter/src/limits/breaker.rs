@@ -85,6 +85,7 @@ impl Breaker {
             && now < *until
         {
             *until = now;
+            // `failed` doubles it again.
             *backoff /= 2;
         }
     }

@@ -1,5 +1,20 @@
 //! Limits the requests to each issuer: concurrency, rate, and circuit breakers. So a slow or failed
 //! issuer does not delay the mints of others.
+//!
+//! A scheduled mint passes these steps before it gets its [`IssuerPermit`]:
+//!
+//! - If a circuit breaker is open, it waits until that closes, or until it may be the *probe*, the
+//!   one request that tests the issuer.
+//! - A *background* mint waits for the part of the slots that such mints may use. It is a
+//!   keep-alive, or the mint of a *suspect* credential, whose last mint failed in a way that its
+//!   own material may have caused.
+//! - It waits in the issuer's queue. A *turn* is the place at the head of a queue. Dropping it
+//!   admits the next waiter.
+//! - It takes a *share*, which keeps one OAuth app from using all slots.
+//! - It takes a *slot*, one of the simultaneous requests that the issuer may get, and waits for the
+//!   rate limit.
+//!
+//! Other requests, such as logins, skip the queues and call `enter_after_probe`.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -101,15 +116,17 @@ pub(crate) struct IssuerLimiter {
     /// Keep-alives are mints that only prevent an unused grant from expiring. They wait here, and
     /// only the head of this queue joins `queue`.
     keep_alives: Arc<UrgencyQueue>,
-    /// The same for suspect credentials, whose requests may all hang.
+    /// Like `keep_alives`, for suspect credentials, whose requests may all hang.
     suspects: Arc<UrgencyQueue>,
-    /// The three quarters of the slots that those two may use. The others stay free for a login or
-    /// a reader.
+    /// The three quarters of the slots that keep-alives and suspect credentials may use. The others
+    /// stay free for a login or a reader.
     background_slots: Arc<Semaphore>,
     rate: Mutex<RateLimit>,
     breakers: Mutex<ScopedBreakers>,
+    /// Wakes the mints that wait in `outage`.
     breaker_opened: Notify,
-    /// Separate, because these breakers can open every second while many healthy mints are queued.
+    /// Like `breaker_opened`, for suspect credentials. It is separate because their breakers can
+    /// open every second while many healthy mints are queued.
     suspects_breaker_opened: Notify,
 }
 
@@ -167,6 +184,8 @@ impl IssuerLimiter {
         self.admit_in(Lane::KeepAlive, &requester, needed_by).await
     }
 
+    /// Takes a mint through the steps in the module's documentation. It starts over if its app has
+    /// no share left, or if a breaker opens while it waits.
     async fn admit_in(
         self: &Arc<Self>,
         lane: Lane,
@@ -175,9 +194,13 @@ impl IssuerLimiter {
     ) -> IssuerPermit {
         let workspace = &requester.workspace;
         let is_background = !matches!(lane, Lane::Regular);
+
+        // The turn in the queue of the mint's own OAuth app, which it joins only if it gets no
+        // share.
         let mut app_turn = None;
         loop {
-            // Other mints wait for a probe, so it must not wait in the background.
+            // If a breaker is still open, this mint is its probe. Other mints wait for the result,
+            // so it gets the regular priority.
             let probe_turns = self.wait_for_breakers(lane, requester, needed_by).await;
             let lane = if probe_turns.is_empty() {
                 lane
@@ -200,7 +223,9 @@ impl IssuerLimiter {
 
             let turn = lane.wait_in(&self.queue, requester, needed_by).await;
             let Some(share) = self.shares.try_take(requester) else {
-                // A background mint keeps its place in the background, so only one of them waits here.
+                // The app has used up its shares. Let the mints of other apps pass, and wait in the
+                // app's own queue. `background_turn` is kept, so that only one mint of each
+                // background queue waits here.
                 drop((turn, background_slot, probe_turns));
                 if app_turn.is_none() {
                     app_turn = Some(
@@ -252,8 +277,9 @@ impl IssuerLimiter {
         turns
     }
 
-    /// The permit for the head of the queue. `None` if one of its breakers has opened meanwhile: it
-    /// then has to make room for the mints of other scopes.
+    /// Waits for a slot and the rate limit, for the mint at the head of the queue. `None` if one of
+    /// its breakers has opened meanwhile: it then has to give up its turn to mints that this
+    /// breaker does not block.
     async fn next_permit(self: &Arc<Self>, requester: &Requester) -> Option<IssuerPermit> {
         let group = locked(&self.rate).next_group(Instant::now());
         if let Some(start) = group {
@@ -312,7 +338,8 @@ impl IssuerLimiter {
     ) -> Result<IssuerPermit, LimitError> {
         let deadline = Instant::now() + max_wait;
 
-        // A few broken grants cause a short pause, which must not fail the first mint of another.
+        // A few broken grants can open a breaker briefly. Wait for the end of such a pause, so that
+        // it does not fail the first mint of a healthy grant.
         if requester.is_some()
             && !self.is_probing(requester)
             && let Err(pause) = self.peek(scopes(requester))
@@ -412,7 +439,7 @@ impl Lane {
 pub(crate) struct IssuerPermit {
     limiter: Arc<IssuerLimiter>,
     requester: Option<Requester>,
-    /// The scopes whose probe it is; empty after the result was reported.
+    /// The breakers for which this request is the probe; empty after the result was reported.
     probed: Vec<Scope>,
     /// `None` for a request that did not wait in the queue.
     share: Option<Share>,
@@ -483,7 +510,7 @@ struct RateLimit {
     burst: Duration,
     /// The theoretical arrival time of the next request; `None` before the first one.
     next: Option<Instant>,
-    /// The start of the first group; the same for all issuers.
+    /// The time from which multiples of [`GROUP_INTERVAL`] are counted; the same for all issuers.
     first_group: Instant,
 }
 
@@ -498,27 +525,30 @@ impl RateLimit {
         }
     }
 
-    /// The start of the first group in which a slot is free; `None` if a slot is free now. The
-    /// group starts earlier if a slot would otherwise be lost.
+    /// The time until which a mint waits so that it starts together with others; `None` if the rate
+    /// allows a request now.
+    ///
+    /// This is the time at which the rate next allows one, rounded up to [`GROUP_INTERVAL`]. It is
+    /// never later than `next`, because waiting beyond that would leave part of the rate unused.
     fn next_group(&self, now: Instant) -> Option<Instant> {
         let next = self.next.filter(|next| *next > now + self.burst)?;
-        let free = next - self.burst - self.first_group;
-        let groups = millis(free).div_ceil(millis(GROUP_INTERVAL));
+        let allowed_after = next - self.burst - self.first_group;
+        let groups = millis(allowed_after).div_ceil(millis(GROUP_INTERVAL));
         let start = Duration::from_millis(groups * millis(GROUP_INTERVAL));
         Some(next.min(self.first_group + start))
     }
 
-    /// Reserves the next slot and returns the time to wait for it.
+    /// Reserves the next request that the rate allows, and returns the time to wait for it.
     ///
     /// # Errors
     /// The time to wait, if it is longer than `max_wait`. Then nothing is reserved.
     fn reserve(&mut self, now: Instant, max_wait: Duration) -> Result<Duration, Duration> {
-        let slot = self.next.map_or(now, |next| next.max(now));
-        let wait = (slot - now).saturating_sub(self.burst);
+        let arrival = self.next.map_or(now, |next| next.max(now));
+        let wait = (arrival - now).saturating_sub(self.burst);
         if wait > max_wait {
             return Err(wait);
         }
-        self.next = Some(slot + self.interval);
+        self.next = Some(arrival + self.interval);
         Ok(wait)
     }
 }

@@ -1,4 +1,7 @@
 //! A queue in which workspaces take turns, each with its most urgent waiter.
+//!
+//! It works like a mutex with priorities: one waiter at a time has the *turn*, which it holds as a
+//! [`QueueHead`]. The most urgent waiter is the one with the earliest `needed_by`.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -26,7 +29,8 @@ struct QueueState {
     next_pick: Pick,
 }
 
-/// Which waiter of a workspace gets the next turn. The last two variants alternate.
+/// Which waiter of a workspace gets the next turn. `ByUrgency` always picks the most urgent one.
+/// The other two variants alternate, in a queue from [`UrgencyQueue::from_both_ends`].
 #[derive(Clone, Copy, Debug, Default)]
 enum Pick {
     #[default]
@@ -99,6 +103,8 @@ impl UrgencyQueue {
         self.join(|queue, turn| queue.last.push_back(turn)).await
     }
 
+    /// Takes the turn if it is free. Otherwise, `add` stores the waiter, which then waits for the
+    /// turn.
     async fn join(self: &Arc<Self>, add: impl FnOnce(&mut QueueState, Waiter)) -> QueueHead {
         let turn = {
             let mut waiting = self.lock();

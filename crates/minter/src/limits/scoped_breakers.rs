@@ -5,7 +5,8 @@
 //! breaker for each app, for each workspace and for the whole issuer, and a wider one counts each
 //! failing member once. A failed connection counts for the whole issuer directly.
 //!
-//! [Suspect](Requester::is_suspect) credentials have a second set of these breakers. Their retries
+//! A credential is [*suspect*](Requester::is_suspect) if its last mint failed in a way that its own
+//! material may have caused. Suspect credentials have a second set of these breakers. Their retries
 //! can fail for days, and must not use up the probes of the other credentials.
 
 use std::collections::HashMap;
@@ -22,7 +23,7 @@ use crate::limits::queue::UrgencyQueue;
 /// Above this number of breakers, those of apps for which no mint waits are removed.
 const BREAKERS_MAX: usize = 4_096;
 
-/// The requests that share a breaker.
+/// The requests that share a breaker. It is unrelated to the scopes of OAuth.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Scope {
     group: Group,
@@ -45,6 +46,8 @@ pub(crate) fn is_suspect(requester: Option<&Requester>) -> bool {
     requester.is_some_and(|requester| requester.is_suspect)
 }
 
+/// Like [`scopes`], in the set for suspect credentials or in the regular one. A request without a
+/// requester, such as a download, has only the issuer's scope.
 fn scopes_in_set(
     requester: Option<&Requester>,
     is_suspect: bool,
@@ -121,7 +124,8 @@ impl ScopedBreakers {
         failing.try_for_each(|failing| failing.breaker.peek(now))
     }
 
-    /// Admits a request, and returns the scopes whose probe it is.
+    /// Admits a request. Returns the scopes with an open breaker, for which this request is now the
+    /// *probe*: the one request that tests whether the issuer has recovered.
     ///
     /// # Errors
     /// The time to wait before the next attempt.
@@ -163,8 +167,9 @@ impl ScopedBreakers {
         was_failing
     }
 
-    /// Counts a failure that `blamed` may have caused, or without it, one of the whole issuer.
-    /// Returns the longest pause of the breakers that it has opened.
+    /// Counts a failed request. `blamed` is the requester that may have caused the failure, or
+    /// `None` if it counts for the whole issuer. `probed` is the result of [`enter`](Self::enter)
+    /// for the request. Returns the longest pause of the breakers that it has opened.
     pub(crate) fn failed(
         &mut self,
         blamed: Option<&Requester>,
@@ -178,10 +183,14 @@ impl ScopedBreakers {
             });
         }
 
+        // Every failure counts in the set for suspect credentials. Their own failures count only
+        // there.
         let mut counted = self.up_to_first_failing(scopes_in_set(blamed, true));
         if !is_suspect(blamed) {
             counted.extend(self.up_to_first_failing(scopes_in_set(blamed, false)));
         }
+
+        // Each probed breaker has to learn the result of its probe, exactly once.
         counted.retain(|scope| !probed.contains(scope));
         counted.extend_from_slice(probed);
 
@@ -205,7 +214,8 @@ impl ScopedBreakers {
         }
     }
 
-    /// The scopes in which a failure counts. Those beyond a failing one have counted it already.
+    /// The scopes in which a failure counts: from the narrowest up to the first that was already
+    /// failing. The wider ones counted that scope when it began to fail.
     fn up_to_first_failing(&self, scopes: impl Iterator<Item = Scope>) -> Vec<Scope> {
         let mut counted = Vec::new();
         for scope in scopes {

@@ -11,8 +11,8 @@ use serde_json::Value;
 
 use crate::failure::redact::Redactor;
 
-/// JSON pointers to the account's id, by priority. A bot comes first, because its token is the same
-/// whoever installs it.
+/// JSON pointers to the account's id, by priority. A bot's id comes before that of a user, because
+/// its token is the same whoever installs it.
 const IDS: [&str; 11] = [
     "/sub",
     "/bot_user_id",

@@ -80,6 +80,7 @@ impl BrowserLogin {
             });
         }
 
+        // A parameter that `endpoint` already has is not added again, except for `scope`.
         let mut parameters = self.request.parameters();
         parameters.retain(|name, _| name == "scope" || url.query_pairs().all(|(n, _)| n != *name));
         let mut query = url.query_pairs_mut();
@@ -110,7 +111,8 @@ impl BrowserLogin {
         if query.get("state").map(|state| &**state) != Some(self.state.as_str()) {
             return Err(LoginError::Foreign);
         }
-        // The error of another issuer is not shown either.
+
+        // Check the issuer first, so that the error text of another issuer is not shown.
         if let Some(issuer) = &self.issuer {
             issuer
                 .check(query.get("iss").map(|iss| &**iss))
@@ -121,13 +123,15 @@ impl BrowserLogin {
             let about = format!("{error}{}", about.unwrap_or_default());
             return Err(LoginError::Denied(plain(&about)));
         }
+
         let code = query.get("code").ok_or(LoginError::Foreign)?;
         let mut parameters = vec![("code", &**code), ("redirect_uri", &*self.redirect_uri)];
         parameters.extend(self.verifier().map(|verifier| ("code_verifier", verifier)));
         Ok(code::material(&parameters))
     }
 
-    /// The values in the redirect that belong to the connection, by setting.
+    /// The settings that the redirect reveals about the user, such as a tenant id: the candidates
+    /// for each setting, by its name.
     pub fn connection(&self, redirected: &Url) -> BTreeMap<String, Vec<String>> {
         super::connection::in_redirect(&self.request.rules.connection, redirected)
     }

@@ -50,7 +50,9 @@ pub(super) fn access_token_material(
     material(&[(REFRESH_TOKEN, stored.expose_str().unwrap_or_default())])
 }
 
-/// Finishes the login in the material. Without one, the result is empty.
+/// Exchanges the authorization code in the material `refresh_token`, and returns the material to
+/// store instead. `wanted` describes the settings, such as a tenant id, to read from the issuer's
+/// responses. The result is empty if the material holds no code.
 ///
 /// # Errors
 /// A [`Failure`] without secrets.
@@ -107,6 +109,7 @@ pub(crate) async fn mint(attempt: &Attempt<'_>) -> Option<Result<Minted, Failure
     }))
 }
 
+/// Sends the code once, and reads the tokens, the account and the settings that `values` asks for.
 async fn mint_with_code(
     attempt: &Attempt<'_>,
     parameters: &Parameters,
@@ -117,6 +120,8 @@ async fn mint_with_code(
     let classifier = attempt.classifier(&request.redactor, request.proof);
     let (answer, secret_used) = send_as_client(attempt, &classifier, &request).await?;
     let tokens = read_tokens(attempt, &request, &answer, secret_used).await?;
+
+    // There is no earlier refresh token, so any in the response is new material.
     let mut minted = tokens.into_minted(REFRESH_TOKEN, &Secret::from(""));
 
     // The code is used up, so no failure from here on can be retried.
@@ -127,6 +132,9 @@ async fn mint_with_code(
         kind: Default::default(),
         retry_after_ms: None,
     };
+
+    // Without a refresh token, the access token is stored in its place, unless that would replace a
+    // working refresh token.
     if !minted.new_material.contains_key(REFRESH_TOKEN) {
         if values.needs_refresh_token {
             return Err(failed(NO_REFRESH_TOKEN.to_owned()));

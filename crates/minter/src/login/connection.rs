@@ -107,7 +107,9 @@ fn json(answer: &IssuerResponse) -> Result<Value, UnusableResponse> {
     parsed.ok_or(UnusableResponse::Problem("a body that is not JSON"))
 }
 
-/// The texts and numbers at a path. An index selects the item that comes first.
+/// The texts and numbers at a path. An index into a list does not exclude the other items, but only
+/// puts its own first: for `sites.1.id`, the result has the id of every site, starting with the
+/// second.
 fn values_at(value: &Value, path: &[&str]) -> Vec<String> {
     match (value, path) {
         (Value::String(text), []) if !text.is_empty() => vec![text.clone()],

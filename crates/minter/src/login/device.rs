@@ -52,7 +52,8 @@ pub struct DeviceLogin {
 pub struct LoginGrant {
     /// The material for `refresh_token`.
     pub material: Secret,
-    /// The values that belong to the connection, by setting. They are not checked yet.
+    /// The settings that the login has revealed about the user, such as a tenant id: the candidates
+    /// for each setting, by its name. They are not checked yet.
     pub connection: BTreeMap<String, Vec<String>>,
 }
 
@@ -88,7 +89,7 @@ struct PollSchedule {
 }
 
 impl PollSchedule {
-    /// Decides after a poll without a token
+    /// Sets the next pause after a poll without a token, or returns the error that ends the login
     /// ([RFC 8628 §3.5](https://www.rfc-editor.org/rfc/rfc8628#section-3.5)). `code` is the
     /// issuer's error code, or empty.
     fn after(&mut self, code: &str, failure: &Failure) -> Result<(), LoginError> {
@@ -171,7 +172,8 @@ impl HttpMinter {
         login: DeviceLogin,
         on_error: impl Fn(&str),
     ) -> Result<LoginGrant, LoginError> {
-        // The user has selected the profile that names these APIs.
+        // Allow requests to the APIs that reveal the user's settings. They come from a profile that
+        // the user has selected.
         let mut config = config.clone();
         for wanted in &login.wanted {
             if let ValueSource::Api(url) = &wanted.source {
@@ -191,10 +193,8 @@ impl HttpMinter {
                 return Err(LoginError::Expired);
             }
 
-            let (attempt, began) = (
-                setup.attempt_until(FixedDeadline::after(REQUEST_TIMEOUT)),
-                SystemTime::now(),
-            );
+            let attempt = setup.attempt_until(FixedDeadline::after(REQUEST_TIMEOUT));
+            let began = SystemTime::now();
             let mut request = client::request(&attempt, DEVICE_CODE).await?;
             request.add_secret("device_code", login.code.expose());
             let classifier = attempt.classifier(&request.redactor, Proof::Static);

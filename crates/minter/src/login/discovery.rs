@@ -1,8 +1,11 @@
 //! Finds the issuer of the tokens for a server, as
 //! [MCP](https://modelcontextprotocol.io/specification/2026-07-28/basic/authorization/authorization-server-discovery)
 //! requires it: by the server's challenge and its metadata
-//! ([RFC 9728](https://www.rfc-editor.org/rfc/rfc9728)). A server of revision 2025-03-26 has none,
-//! and is the issuer itself.
+//! ([RFC 9728](https://www.rfc-editor.org/rfc/rfc9728)).
+//!
+//! The *challenge* is the `WWW-Authenticate` header with which the server refuses a request without
+//! a token. MCP's *revisions* are named by date. A server of revision 2025-03-26 has no such
+//! metadata, and is the issuer itself.
 
 use std::collections::BTreeMap;
 
@@ -78,8 +81,11 @@ impl WebClient {
             let named = server.join(named).map_or(named.clone(), String::from);
             pages.push(secure_url(&named, server)?);
         }
-        let own = well_known(server, "oauth-protected-resource");
-        pages.extend([own, well_known(&root(server), "oauth-protected-resource")]);
+        let for_server_path = well_known(server, "oauth-protected-resource");
+        pages.extend([
+            for_server_path,
+            well_known(&root(server), "oauth-protected-resource"),
+        ]);
         pages.dedup();
         let found: Option<ResourceMetadata> = self.first_document(&pages, server).await?;
         let found = found.filter(|found| !found.authorization_servers.is_empty());
@@ -89,6 +95,7 @@ impl WebClient {
             Some(mut found) => {
                 let resource = checked_resource(&found.resource, server)?;
                 let issuers = &mut found.authorization_servers;
+                // `false` sorts first, which moves the preferred issuer to the front.
                 issuers.sort_by_key(|i| i.trim_end_matches('/') != preferred.trim_end_matches('/'));
                 let issuer = self.first_issuer(issuers, server).await?;
                 (resource, issuer, found.scopes_supported)
@@ -128,6 +135,7 @@ impl WebClient {
         Ok(found)
     }
 
+    /// The first of the issuers `ids` that has valid metadata.
     async fn first_issuer(
         &self,
         ids: &[String],
@@ -143,7 +151,8 @@ impl WebClient {
         Err(DiscoveryError::NoUsableIssuer(problems))
     }
 
-    /// The issuer of a server without metadata of its own.
+    /// The issuer of a server that publishes no resource metadata. `wants_token` says whether the
+    /// server has refused a request without a token.
     async fn server_as_issuer(
         &self,
         server: &Url,
@@ -225,9 +234,9 @@ impl WebClient {
     }
 }
 
-/// The identifier in a server's metadata, if it is the server's URL or one above it. A token for
-/// another one could be passed on by the server
-/// ([RFC 9728 §7.3](https://www.rfc-editor.org/rfc/rfc9728#section-7.3)).
+/// Checks the resource identifier that a server's metadata names. It must be the server's own URL
+/// or a parent path of it. Otherwise the server would receive tokens that it can use at another
+/// server ([RFC 9728 §7.3](https://www.rfc-editor.org/rfc/rfc9728#section-7.3)).
 fn checked_resource(named: &str, server: &Url) -> Result<String, DiscoveryError> {
     let folder = |url: &Url| format!("{}/", url.path().trim_end_matches('/'));
     match Url::parse(named) {

@@ -109,7 +109,7 @@ pub enum RegistrationError {
     InvalidRedirectUri,
 }
 
-/// A server's text for a terminal: one short line.
+/// Makes a server's text safe to print in a terminal: removes control characters, and shortens it.
 pub(super) fn plain(text: &str) -> String {
     text.chars().filter(|c| !c.is_control()).take(300).collect()
 }

@@ -96,8 +96,8 @@ impl IssuerMetadata {
         }
     }
 
-    /// Checks that no endpoint leads from a remote `server` to plain HTTP or to another program
-    /// than a browser.
+    /// Checks these endpoints with [`secure_url`]. A remote `server` must not send the login to
+    /// plain HTTP, or to a URL scheme that opens another program than a browser.
     pub(super) fn check_endpoints(&self, server: &Url) -> Result<(), DiscoveryError> {
         let all = [
             &self.token_endpoint,
@@ -110,13 +110,13 @@ impl IssuerMetadata {
     }
 }
 
-/// Whether metadata that was read for the identifier `asked` is that issuer's
+/// Whether the metadata `found` belongs to the issuer `expected`, for which it was downloaded
 /// ([RFC 8414 §3.3](https://www.rfc-editor.org/rfc/rfc8414#section-3.3)). A slash at the end does
 /// not count, because both forms have the same well-known URL.
-pub(super) fn is_issuer(found: &IssuerMetadata, asked: &str) -> bool {
+pub(super) fn is_issuer(found: &IssuerMetadata, expected: &str) -> bool {
     is_same_issuer(
         found.issuer.trim_end_matches('/'),
-        asked.trim_end_matches('/'),
+        expected.trim_end_matches('/'),
     )
 }
 
@@ -171,10 +171,11 @@ impl WebClient {
         }
     }
 
-    /// The first of these pages that is a `T`; `None` if none is.
+    /// Downloads the pages in order, and returns the first that parses as a `T`; `None` if none
+    /// does.
     ///
     /// # Errors
-    /// If none is, and one of them could not be read: it may be the right one.
+    /// If none does and one could not be downloaded, because that page may be the right one.
     pub(super) async fn first_document<T: DeserializeOwned>(
         &self,
         pages: &[Url],

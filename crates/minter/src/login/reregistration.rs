@@ -13,7 +13,8 @@ use crate::http::web::WebClient;
 use crate::oauth::client;
 use crate::oauth::exchange::exchange;
 
-/// Returns `None` if the issuer still knows the client of `attempt`.
+/// Registers a new client, if the issuer confirms that it no longer knows the client of `attempt`.
+/// Returns `None` otherwise.
 pub(crate) async fn replace_client(
     attempt: &Attempt<'_>,
     config: &Config,
@@ -52,8 +53,8 @@ pub(crate) async fn replace_client(
     }))
 }
 
-/// Sends a made-up refresh token. An issuer that knows the client objects to the token instead (RFC
-/// 6749 §5.2).
+/// Tests whether the issuer has deleted the client, by sending a made-up refresh token. An issuer
+/// that knows the client objects to the token instead (RFC 6749 §5.2).
 async fn is_deleted(attempt: &Attempt<'_>) -> bool {
     let Ok(mut request) = client::request(attempt, REFRESH_TOKEN).await else {
         return false;

@@ -18,12 +18,14 @@ const POLICY_MAX: usize = 2048;
 /// Maximum number of managed session policies.
 const POLICY_ARNS_MAX: usize = 10;
 
-/// The name of a sandbox or client as the name of a session, which has 2 to 64 characters.
+/// The name of a sandbox or client as the name of a session. It is padded with `_` or truncated,
+/// because AWS requires 2 to 64 characters.
 pub(super) fn session_name(user: &Name) -> String {
     format!("{:_<2.64}", user.as_str())
 }
 
-/// The canonical value of a key.
+/// Checks the narrowing `key=text`, where `key` is `policy` or `policy_arns`, and returns the value
+/// in canonical form.
 pub(super) fn value(
     parent: &Material<'_>,
     key: &str,
@@ -100,7 +102,9 @@ fn check_statement(statement: &Value) -> Result<(), PolicyError> {
     let is_object = statement.get("Condition").is_none_or(Value::is_object);
     ensure(is_object, PolicyError::InvalidCondition)?;
 
-    for (name, start, example) in [
+    // A statement needs exactly one of `Action` and `NotAction`, and one of `Resource` and
+    // `NotResource`.
+    for (name, prefix, example) in [
         ("Action", "", "s3:GetObject"),
         ("Resource", "arn:", "arn:aws:s3:::bucket/*"),
     ] {
@@ -108,7 +112,7 @@ fn check_statement(statement: &Value) -> Result<(), PolicyError> {
             (Some(entries), None) | (None, Some(entries)) => one_or_many(Some(entries)),
             _ => return Err(PolicyError::MissingOrConflicting { element: name }),
         };
-        let is_entry = |text: &str| text == "*" || (text.starts_with(start) && text.contains(':'));
+        let is_entry = |text: &str| text == "*" || (text.starts_with(prefix) && text.contains(':'));
         let are_good = entries.iter().all(|e| e.as_str().is_some_and(is_entry));
         let problem = PolicyError::InvalidEntries {
             element: name,

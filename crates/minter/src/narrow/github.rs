@@ -21,7 +21,8 @@ const REPOSITORIES_MAX: usize = 500;
 /// The levels of a permission, the lowest first.
 const LEVELS: [&str; 3] = ["read", "write", "admin"];
 
-/// The canonical value of a key.
+/// Checks that the narrowing `key=text` asks for no more than the `parent` credential has, and
+/// returns the value in canonical form. `key` is `permissions` or one of [`LISTS`].
 pub(super) fn value(
     parent: &Material<'_>,
     key: &str,
@@ -31,7 +32,7 @@ pub(super) fn value(
         return permissions(parent, text);
     }
 
-    let asked = entries(text);
+    let requested = entries(text);
     let is_name = |name: &str| {
         name.chars()
             .all(|c| c.is_ascii_alphanumeric() || "._-".contains(c))
@@ -40,7 +41,7 @@ pub(super) fn value(
         IDS => entry.parse::<u64>().is_ok(),
         _ => is_name(entry),
     };
-    if let Some(bad) = asked.iter().find(|entry| !is_good(entry)) {
+    if let Some(bad) = requested.iter().find(|entry| !is_good(entry)) {
         return Err(match key {
             IDS => NarrowingError::InvalidEntry {
                 entry: bad.clone(),
@@ -55,18 +56,20 @@ pub(super) fn value(
         items: "repositories",
         max: REPOSITORIES_MAX,
     };
-    ensure((1..=REPOSITORIES_MAX).contains(&asked.len()), problem)?;
+    ensure((1..=REPOSITORIES_MAX).contains(&requested.len()), problem)?;
 
+    // If the parent is limited to some repositories, the narrowing must choose among them. Names
+    // cannot be compared with ids, so it must use the same key as the parent.
     if LISTS.iter().any(|list| parent.has(list)) {
-        let has = entries(parent.get(key).unwrap_or(""));
-        if let Some(more) = asked.difference(&has).next() {
+        let parent_repositories = entries(parent.get(key).unwrap_or(""));
+        if let Some(more) = requested.difference(&parent_repositories).next() {
             return Err(NarrowingError::OtherRepository {
                 repository: more.clone(),
                 key: key.to_owned(),
             });
         }
     }
-    Ok(Vec::from_iter(asked).join(","))
+    Ok(Vec::from_iter(requested).join(","))
 }
 
 /// The entries of a list, also of one in JSON. GitHub ignores the case of names.
@@ -77,22 +80,24 @@ fn entries(text: &str) -> BTreeSet<String> {
 }
 
 fn permissions(parent: &Material<'_>, text: &str) -> Result<String, NarrowingError> {
-    let asked = levels(text)?;
+    let requested = levels(text)?;
     // Without a permission, GitHub grants all of them.
-    ensure(!asked.is_empty(), NarrowingError::NoPermission)?;
-    if let Some((name, _)) = asked.iter().find(|(_, level)| rank(level).is_none()) {
+    ensure(!requested.is_empty(), NarrowingError::NoPermission)?;
+    if let Some((name, _)) = requested.iter().find(|(_, level)| rank(level).is_none()) {
         return Err(MaterialError::UnknownPermissionLevel {
             permission: name.clone(),
         }
         .into());
     }
-    if let Some(has) = parent.get(PERMISSIONS).map(levels).transpose()?
-        && !has.is_empty()
-        && let Some(more) = first_excess_permission(&asked, &has)
+
+    // A parent that names no permission has all of them, so there is nothing to compare with.
+    if let Some(parent_levels) = parent.get(PERMISSIONS).map(levels).transpose()?
+        && !parent_levels.is_empty()
+        && let Some(more) = first_excess_permission(&requested, &parent_levels)
     {
         return Err(NarrowingError::WiderPermission(more));
     }
-    Ok(serde_json::json!(asked).to_string())
+    Ok(serde_json::json!(requested).to_string())
 }
 
 fn levels(text: &str) -> Result<BTreeMap<String, String>, MaterialError> {
@@ -103,39 +108,44 @@ fn rank(level: &str) -> Option<usize> {
     LEVELS.iter().position(|known| *known == level)
 }
 
-/// A permission of `some` that `limit` does not include. Each token can read metadata.
+/// The first of `permissions` that `limit` lacks or has only at a lower level, as `name:level`.
+/// `metadata:read` never counts, because every token has it.
 fn first_excess_permission(
-    some: &BTreeMap<String, String>,
+    permissions: &BTreeMap<String, String>,
     limit: &BTreeMap<String, String>,
 ) -> Option<String> {
     let is_included = |name: &str, level: &str| {
         let both = rank(level).zip(limit.get(name).and_then(|most| rank(most)));
         (name, level) == ("metadata", "read") || both.is_some_and(|(level, most)| level <= most)
     };
-    let more = some.iter().find(|(name, level)| !is_included(name, level));
+    let more = permissions
+        .iter()
+        .find(|(name, level)| !is_included(name, level));
     more.map(|(name, level)| format!("{name}:{level}"))
 }
 
-/// What the token of an answer can do beyond the request with this material.
-pub(crate) fn excess(asked: &Material<'_>, answer: &Value) -> Option<String> {
-    if let Some(limit) = asked.get(PERMISSIONS).and_then(|text| levels(text).ok()) {
-        let has = answer[PERMISSIONS].as_object().into_iter().flatten();
-        let has = has.map(|(name, level)| (name.clone(), level.as_str().unwrap_or("").to_owned()));
-        if let Some(more) =
-            first_excess_permission(&has.collect(), &limit).filter(|_| !limit.is_empty())
+/// Describes a permission or a repository that GitHub's response `answer` grants although it was
+/// not requested. `request` is the material that was sent, with the narrowing applied.
+pub(crate) fn excess(request: &Material<'_>, answer: &Value) -> Option<String> {
+    if let Some(limit) = request.get(PERMISSIONS).and_then(|text| levels(text).ok()) {
+        let granted = answer[PERMISSIONS].as_object().into_iter().flatten();
+        let granted =
+            granted.map(|(name, level)| (name.clone(), level.as_str().unwrap_or("").to_owned()));
+        if !limit.is_empty()
+            && let Some(more) = first_excess_permission(&granted.collect(), &limit)
         {
             return Some(excess_cause(&more));
         }
     }
 
-    if LISTS.iter().all(|list| !asked.has(list)) {
+    if LISTS.iter().all(|list| !request.has(list)) {
         return None;
     }
     if answer["repository_selection"] == "all" {
         return Some(excess_cause("all repositories"));
     }
 
-    let [names, ids] = LISTS.map(|list| entries(asked.get(list).unwrap_or("")));
+    let [names, ids] = LISTS.map(|list| entries(request.get(list).unwrap_or("")));
     let name = |repository: &Value| {
         repository["name"]
             .as_str()

@@ -1,6 +1,6 @@
-//! Google's
-//! [Credential Access Boundaries](https://cloud.google.com/iam/docs/downscoping-short-lived-credentials),
-//! and the scopes that include others.
+//! Google's [Credential Access
+//! Boundaries](https://cloud.google.com/iam/docs/downscoping-short-lived-credentials), which limit
+//! a token to certain resources, and the rules for which of Google's scopes include others.
 
 use std::collections::BTreeMap;
 
@@ -48,7 +48,8 @@ pub(super) fn includes(wide: &str, narrow: &str) -> bool {
     }
 }
 
-/// The canonical form of a boundary, which may lack its outer `accessBoundary`.
+/// Checks a boundary in JSON and returns its canonical form. The outer object `accessBoundary` is
+/// optional in `text`.
 pub(super) fn boundary(text: &str) -> Result<String, NarrowingError> {
     let given = Value::Object(object(text)?);
     let rules = &given.get("accessBoundary").unwrap_or(&given)["accessBoundaryRules"];

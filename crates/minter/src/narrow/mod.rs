@@ -172,8 +172,8 @@ pub(crate) fn apply(config: &mut RefreshConfig, secrets: &mut Secrets) -> Result
     Ok(())
 }
 
-/// What an OAuth token can do beyond the [applied](apply) narrowing of `config`, as far as the
-/// answer shows it.
+/// Describes the access that a minted OAuth token has beyond its narrowing, as far as the response
+/// shows it. [`apply`] must have rewritten `config` already.
 pub(crate) fn excess(config: &RefreshConfig, minted: &Minted) -> Option<String> {
     oauth::excess(config, config.narrowing.as_deref()?, minted)
 }

@@ -50,21 +50,21 @@ pub(super) fn scope(
     parent: &Material<'_>,
     text: &str,
 ) -> Result<String, NarrowingError> {
-    let asked: BTreeSet<_> = split(text).collect();
+    let requested: BTreeSet<_> = split(text).collect();
 
     // An empty list is refused, because an issuer answers a request without scopes with all of them.
     let problem = NarrowingError::ListLength {
         items: "scopes",
         max: SCOPES_MAX,
     };
-    ensure((1..=SCOPES_MAX).contains(&asked.len()), problem)?;
+    ensure((1..=SCOPES_MAX).contains(&requested.len()), problem)?;
 
     // The narrowed scopes would not reach the issuer: a request with `target_audience` asks for an
     // ID token and has no scopes, and `param.scope` overrides them.
     let sends_scopes = !parent.has("target_audience") && !parent.has("param.scope");
     ensure(sends_scopes, NarrowingError::ParentSendsNoScopes)?;
 
-    for scope in &asked {
+    for scope in &requested {
         let is_allowed = |c: char| c.is_ascii_graphic() && !matches!(c, '"' | '\\');
         if !scope.chars().all(is_allowed) {
             return Err(NarrowingError::InvalidEntry {
@@ -81,7 +81,7 @@ pub(super) fn scope(
             });
         }
     }
-    Ok(Vec::from_iter(asked).join(" "))
+    Ok(Vec::from_iter(requested).join(" "))
 }
 
 fn split(text: &str) -> impl Iterator<Item = &str> {
@@ -143,12 +143,12 @@ pub(super) fn excess(
     if is_narrowed(&SCOPE) {
         let claimed = texts(&claims["scope"]).chain(texts(&claims["scp"]));
         let answered = minted.scopes.iter().flatten().map(String::as_str);
-        let is_asked = |scope: &&str| {
+        let is_expected = |scope: &&str| {
             IDENTITY_SCOPES.contains(scope) || request.scopes.iter().any(|s| s == scope)
         };
         if let Some(more) = answered
             .chain(claimed.flat_map(split))
-            .find(|s| !is_asked(s))
+            .find(|s| !is_expected(s))
         {
             return Some(excess_cause(&format!("scope {more}")));
         }
@@ -157,9 +157,11 @@ pub(super) fn excess(
     if !TARGETS.iter().any(is_narrowed) {
         return None;
     }
-    let asked = TARGETS.map(|key| request.material.get(key).map(|t| t.trim_end_matches('/')));
-    let more = texts(&claims["aud"])
-        .find(|aud| !asked.contains(&Some(aud.trim_end_matches('/'))) && !is_userinfo(aud));
+    let requested_targets =
+        TARGETS.map(|key| request.material.get(key).map(|t| t.trim_end_matches('/')));
+    let more = texts(&claims["aud"]).find(|aud| {
+        !requested_targets.contains(&Some(aud.trim_end_matches('/'))) && !is_userinfo(aud)
+    });
     more.map(|more| excess_cause(&format!("audience {more}")))
 }
 

@@ -65,7 +65,8 @@ impl AssertionSigner {
         })
     }
 
-    /// Checks a key on its own, without its id.
+    /// Checks that `text` holds a usable private key. The check of a single field does not know the
+    /// configured key id.
     pub(crate) fn check(text: &str) -> Result<(), MaterialError> {
         // A JWK set needs a key id, so use that of its first private signing key.
         let set: Value = serde_json::from_str(text).unwrap_or_default();
@@ -83,7 +84,8 @@ impl AssertionSigner {
         Ok(signer)
     }
 
-    /// The signer with the material of these names: key, key id and algorithm.
+    /// Builds the signer from material. `key`, `id` and `algorithm` are the names of the items with
+    /// the private key, its id and the signature algorithm.
     pub(crate) fn from_material(
         material: &Material<'_>,
         [key, id, algorithm]: [&str; 3],
@@ -98,6 +100,7 @@ impl AssertionSigner {
             .copied()
             .find(|name| signer.private.algorithm.as_deref() == Some(*name));
         let configured = material.get(algorithm).map(|name| (name, algorithm));
+        // `field` is the item that an error blames.
         match configured.or(declared.map(|name| (name, key))) {
             Some((name, field)) => signer
                 .algorithm(name)
@@ -130,12 +133,14 @@ impl AssertionSigner {
     /// [Microsoft Entra](https://learn.microsoft.com/entra/identity-platform/certificate-credentials)
     /// requires.
     pub(crate) fn certificate(mut self, bundle: &str) -> Result<Self, MaterialError> {
-        let all = parse_certificates(bundle)?;
+        let chain = parse_certificates(bundle)?;
         if self.private.kind != KeyKind::Rsa {
             return Err(MaterialError::CertificateWithoutRsaKey);
         }
-        let own = all.iter().find(|one| self.private.belongs_to(one));
-        let thumbprint = digest(&SHA256, own.ok_or(MaterialError::CertificateMismatch)?);
+        let matching = chain
+            .iter()
+            .find(|certificate| self.private.belongs_to(certificate));
+        let thumbprint = digest(&SHA256, matching.ok_or(MaterialError::CertificateMismatch)?);
         self.header.alg = Algorithm::PS256;
         self.header.x5t_s256 = Some(URL_SAFE_NO_PAD.encode(thumbprint));
         Ok(self)

@@ -140,18 +140,21 @@ pub(crate) fn check(setup: &Setup<'_>) -> Vec<FieldError> {
     let problem = "is always PS256 with a client_certificate; remove it";
     reject(has(ALGORITHM) && has(CERTIFICATE), ALGORITHM, problem);
 
-    // An invalid key is reported by the check of its own field.
-    let is_key = || (material.get(KEY)).is_some_and(|key| AssertionSigner::check(key).is_ok());
+    // Check that the key fits its id, algorithm and certificate. A missing key is no error, and an
+    // invalid one is reported by the check of its own field.
+    let is_key_valid =
+        || (material.get(KEY)).is_some_and(|key| AssertionSigner::check(key).is_ok());
     errors.extend(
         signer(material)
             .err()
-            .filter(|e| e.field != KEY || is_key()),
+            .filter(|e| e.field != KEY || is_key_valid()),
     );
     errors.extend(setup.check_path(FILE));
     errors
 }
 
-/// Whether a header can be set: the HTTP client sets the others.
+/// Whether material may set a header. It may not replace those that the HTTP client or the
+/// authentication sets.
 fn is_settable_header(name: &str) -> bool {
     const TAKEN: [&str; 6] = [
         "authorization",
@@ -195,7 +198,7 @@ pub(crate) async fn request(
     // The issuer's own grant type replaces the one for refreshes, not the ones for logins.
     let is_login = matches!(grant_type, AUTHORIZATION_CODE | DEVICE_CODE);
     let grant_type = match material.get(GRANT_TYPE) {
-        Some(own) if !is_login => own,
+        Some(configured) if !is_login => configured,
         _ => grant_type,
     };
     let mut request = authenticated_request(attempt, EncodedForm::new(grant_type)).await?;
@@ -221,8 +224,10 @@ pub(crate) async fn request(
             .add("scope", attempt.config.scopes.join(separator));
     }
     request.form.add_some("audience", material.get("audience"));
-    // Without its resource, a narrowed token would silently be a wide one, so the issuer has to see
-    // that and refuse it.
+
+    // Microsoft Entra refuses the parameter `resource`, so it is normally left out there. A
+    // narrowed request always has it: a refusal is better than a token that is silently not
+    // narrowed.
     if takes_resource(&entra::token_url(attempt)) || attempt.config.narrowing.is_some() {
         request.form.add_some("resource", material.get("resource"));
     }
@@ -258,12 +263,14 @@ pub(crate) async fn authenticated_request(
     Ok(request)
 }
 
-/// The client's secrets; the one that the issuer accepted last is first.
+/// The client secret to send first, and the one to try if the issuer rejects it. The first is
+/// `client_secret`, unless a mint has recorded that the issuer accepted `client_secret_next`.
 pub(crate) fn secrets<'a>(material: &Material<'a>) -> (Option<&'a Secret>, Option<&'a Secret>) {
-    let pair = (material.secret(SECRET), material.secret(NEXT));
+    let current = material.secret(SECRET);
+    let next = material.secret(NEXT);
     match material.secret(IN_USE).map(Secret::expose) {
-        Some(name) if name == NEXT.as_bytes() && pair.1.is_some() => (pair.1, pair.0),
-        _ => pair,
+        Some(name) if name == NEXT.as_bytes() && next.is_some() => (next, current),
+        _ => (current, next),
     }
 }
 
@@ -295,13 +302,17 @@ async fn authenticate(attempt: &Attempt<'_>, request: &mut ExchangeRequest) -> R
 
     // A client with an assertion, or a public client, which sends only its id.
     request.client.form.add(ID, id);
-    // In other strategies, the identity is the grant. A narrowing may have changed the strategy.
+
+    // The cluster's identity authenticates the client only with client credentials. In other
+    // strategies, it is the grant. A narrowing can turn the request into a token exchange, so the
+    // parent's strategy, which the narrowing records, decides.
     let strategy = attempt
         .config
         .narrowing
         .as_ref()
         .map_or(attempt.config.strategy, |n| n.strategy);
     let identity_is_client = strategy == Strategy::OAuth2ClientCredentials;
+
     let assertion = if material.has(KEY) {
         let signer = signer(material).map_err(|e| bad_material(&e.field, &e.problem))?;
         let now = attempt.context.skews.now(&request.url);
@@ -332,7 +343,8 @@ async fn authenticate(attempt: &Attempt<'_>, request: &mut ExchangeRequest) -> R
     Ok(())
 }
 
-/// The `Authorization` header of `client_secret_basic`.
+/// The `Authorization` header of `client_secret_basic`. Also adds the pair `id:secret` to
+/// `redactor`, because its base64 form differs from that of the secret alone.
 fn basic_header(id: &str, secret: &Secret, redactor: &mut Redactor) -> HeaderValue {
     let mut pair: String = byte_serialize(id.as_bytes()).collect();
     pair.push(':');

@@ -1,5 +1,9 @@
-//! The token endpoints of Microsoft Entra, from authority and tenant, see
-//! [Microsoft's table of clouds](https://learn.microsoft.com/entra/identity-platform/authentication-national-cloud).
+//! Builds the token endpoints of Microsoft Entra from authority and tenant, see [Microsoft's table
+//! of clouds](https://learn.microsoft.com/entra/identity-platform/authentication-national-cloud).
+//!
+//! It also handles Azure's *managed identity*, the identity of the replica's host, which has two
+//! uses. In the *direct* one, sandboxes get its own token. Otherwise, its token is the client
+//! assertion with which an application authenticates.
 
 use evermint_core::identity::{Identity, default_audience};
 
@@ -46,7 +50,8 @@ pub(crate) fn token_url(setup: &Setup<'_>) -> String {
     }
 }
 
-/// The token endpoint and the field that determines it.
+/// The token endpoint and the field that determines it. Empty in the direct use of a managed
+/// identity, which calls no token endpoint.
 pub(crate) fn endpoints(setup: &Setup<'_>) -> Vec<(&'static str, String)> {
     if is_direct(setup) {
         return Vec::new();
@@ -66,7 +71,7 @@ pub(crate) fn check(setup: &Setup<'_>) -> Option<FieldError> {
     is_unused.then(|| FieldError::new(AUTHORITY, "needs a tenant_id"))
 }
 
-/// The managed identity that proves an application.
+/// Selects the managed identity whose token authenticates an application.
 pub(crate) const MANAGED_IDENTITY: MaterialField = MaterialField::public(
     "managed_identity_client_id",
     "with the identity host: the managed identity that is a federated credential of the application client_id",
@@ -77,10 +82,12 @@ pub(crate) fn is_direct(setup: &Setup<'_>) -> bool {
     setup.uses(Identity::Host) && !setup.material.has(MANAGED_IDENTITY.name)
 }
 
-/// The token of a managed identity: for the scope of the refresh, or to prove an application.
+/// The token to request for the managed identity: one for the refresh's scope in the direct use,
+/// and otherwise one for Entra itself. `None` if the refresh does not use the host's identity, or
+/// if the direct use lacks a scope `RESOURCE/.default`.
 pub(crate) fn host_request(setup: &Setup<'_>) -> Option<HostRequest> {
     let url = setup.uses(Identity::Host).then(|| token_url(setup))?;
-    let (resource, id) = if is_direct(setup) {
+    let (resource, id_field) = if is_direct(setup) {
         (
             setup.config.scopes.first()?.strip_suffix("/.default")?,
             "client_id",
@@ -93,7 +100,7 @@ pub(crate) fn host_request(setup: &Setup<'_>) -> Option<HostRequest> {
     };
     Some(HostRequest::Azure {
         resource: resource.to_owned(),
-        client_id: setup.material.get(id).map(str::to_owned),
+        client_id: setup.material.get(id_field).map(str::to_owned),
     })
 }
 

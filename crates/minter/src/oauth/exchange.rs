@@ -116,7 +116,7 @@ pub(crate) async fn read_tokens(
         Err(why) => {
             // A successful response that cannot be parsed may hold the only copy of a new refresh
             // token.
-            let kept = match (&answer.body, why) {
+            let storage_note = match (&answer.body, why) {
                 (Some(body), UnusableResponse::Problem(_)) if !body.is_empty() => {
                     let body = Secret::new(body.to_vec());
                     attempt.deadline.save_response(body).await
@@ -130,7 +130,7 @@ pub(crate) async fn read_tokens(
                 let requested_delay = dialect::requested_delay(&attempt.material, answer);
                 failure.retry_after_ms = requested_delay.or(failure.retry_after_ms);
             }
-            if let Some(place) = kept {
+            if let Some(place) = storage_note {
                 failure.cause = format!("{}; {place}", failure.cause);
                 failure.remedy = "read the stored response with `evermint provider refresh response`: if it contains a new refresh token, configure the refresh with it".to_owned();
             }
@@ -151,7 +151,8 @@ pub(crate) async fn read_tokens(
     Ok(tokens)
 }
 
-/// New material that remembers the accepted secret, after the issuer accepted the second one.
+/// The new material after the issuer has rejected the usual client secret and accepted the other
+/// one. It names that secret, so that later mints send it first.
 fn in_use(material: &Material<'_>) -> (String, Secret) {
     let was_next = material.secret(IN_USE).map(Secret::expose) == Some(NEXT.as_bytes());
     let name = if was_next { SECRET } else { NEXT };

@@ -11,8 +11,8 @@ use serde_json::Value;
 /// Maximum length of a JWT payload, in bytes of base64.
 const PAYLOAD_MAX: usize = 64 * 1024;
 
-/// A smaller number is a duration. A larger one is a Unix time in seconds, or from 1,000 times this
-/// value in milliseconds.
+/// Tells durations from Unix times. A smaller number is a duration in seconds, and a larger one is
+/// a Unix time in seconds. From 1,000 times this value on, it is a Unix time in milliseconds.
 const TIMESTAMP_MIN: f64 = 1e9;
 
 /// Parses `expires_in` ([RFC 6749 §5.1](https://www.rfc-editor.org/rfc/rfc6749#section-5.1)) and
@@ -44,9 +44,9 @@ pub(crate) fn from_field(value: &Value, now: SystemTime) -> Option<Duration> {
     }
 }
 
-/// The lifetime in a JWT, without checking its signature: the issuer sent it either way. Uses the
-/// shorter of the times since `iat` and since the issuer's `date`. `None` if the text is not a JWT
-/// or has no plausible expiry.
+/// The lifetime in a JWT, without checking its signature: the issuer sent it either way. It is the
+/// time from `iat` until `exp`, or from `date`, the issuer's current time, if that is shorter.
+/// `None` if the text is not a JWT or has no plausible expiry.
 ///
 /// The token was just issued, so if `date` says that it has expired, `date` is more likely wrong
 /// than `iat`. The result is then zero only if there is no `iat`.
@@ -81,7 +81,7 @@ fn jwt_lifetimes(token: &str, date: Option<SystemTime>) -> Option<[Option<Durati
     Some([by_date, by_issue])
 }
 
-/// The time from `now` until `end`, in seconds since 1970, if it is plausible.
+/// The time from `now` until `end`, if it is plausible. `end` is in seconds since 1970.
 pub(crate) fn until(end: &Value, now: SystemTime) -> Option<Duration> {
     let now = now.duration_since(SystemTime::UNIX_EPOCH).ok()?;
     plausible(end.as_f64()? - now.as_secs_f64())

@@ -1,5 +1,8 @@
 //! Parses the response to a token request
 //! ([RFC 6749 §5.1](https://www.rfc-editor.org/rfc/rfc6749#section-5.1)).
+//!
+//! Issuers differ in how they spell and nest the fields. One pass over the body looks for one
+//! *wanted* field, usually the access token, and also collects the standard fields around it.
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -88,7 +91,7 @@ struct ResponseFields {
     error: Option<Value>,
 }
 
-/// Whether a field counts besides the token. Others are ignored.
+/// Whether a field is collected in addition to the wanted one. All others are ignored.
 ///
 /// Issuers have many names for an expiry: `expires_in`, `expire_in`, `.expires`,
 /// `accessTokenExpiresAt`.
@@ -97,7 +100,8 @@ fn is_known(name: &str) -> bool {
 }
 
 impl ResponseFields {
-    /// Stores a field if its value has a usable type.
+    /// Stores the field `name`, if its value has a usable type. `name` is either `wanted` or
+    /// satisfies [`is_known`], so any field that is not matched by name here is an expiry.
     fn set(&mut self, wanted: &str, name: &str, value: Value) {
         if name == wanted {
             let is_usable =
@@ -151,8 +155,9 @@ fn text(value: Value) -> Option<Secret> {
     }
 }
 
-/// Reads [`ResponseFields`] from any JSON. The wanted field is searched at `path`, or in nested
-/// objects if the path is only a name.
+/// Reads [`ResponseFields`] from any JSON. It holds the remaining path to the wanted field. The
+/// last name of the path is also searched in nested objects. An empty path finds nothing. The
+/// result is `None` for a value that is not an object.
 #[derive(Clone, Copy)]
 struct Search<'p>(&'p [String]);
 
@@ -195,7 +200,11 @@ impl<'de> Visitor<'de> for Search<'_> {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
-        let (mut fields, mut inner) = (ResponseFields::default(), None);
+        let mut fields = ResponseFields::default();
+        // The fields of the first nested object that has the wanted one.
+        let mut inner = None;
+
+        // Either the wanted field can be at this level, or the path leads into a nested object.
         let (wanted, below) = match self.0 {
             [wanted] => (Some(wanted.as_str()), None),
             [first, rest @ ..] => (None, Some((first, rest))),
@@ -204,6 +213,8 @@ impl<'de> Visitor<'de> for Search<'_> {
 
         while let Some(name) = map.next_key::<String>()? {
             let name = snake_case_name(&name);
+
+            // A field of this level is stored. Any other value is searched with `path`.
             let path = match below {
                 Some((first, rest)) if *first == name => rest,
                 _ if wanted == Some(&*name) || is_known(&name) => {
@@ -211,7 +222,9 @@ impl<'de> Visitor<'de> for Search<'_> {
                     fields.set(wanted.unwrap_or(""), &name, value);
                     continue;
                 }
+                // This field is not on the path.
                 Some(_) => &[],
+                // Any nested object may have the wanted name.
                 None => self.0,
             };
             let found = map.next_value_seed(Search(path))?;
@@ -236,6 +249,8 @@ pub(crate) fn read(
 ) -> Result<Tokens, UnusableResponse> {
     let (body, paths) = (body(answer)?, paths.into());
     let found = fields(body, &paths.token)?;
+
+    // An `error` of `null`, `false`, `""` or `0` reports no error.
     match &found.error {
         None | Some(Value::Null | Value::Bool(false)) => {}
         Some(Value::String(text)) if text.is_empty() => {}
@@ -243,7 +258,7 @@ pub(crate) fn read(
         Some(_) => return Err(UnusableResponse::Refusal),
     }
 
-    let at = |place: Option<String>| fields(body, &place?).ok()?.wanted;
+    let value_at = |place: Option<String>| fields(body, &place?).ok()?.wanted;
     let is_id_token = paths.token == ID_TOKEN;
     let missing = if is_id_token {
         "no id_token"
@@ -258,7 +273,7 @@ pub(crate) fn read(
         lifetime::earliest(all.iter().map(|value| lifetime::from_field(value, now)))
     };
     let by_configured_field =
-        at(paths.expiry).and_then(|expiry| lifetime::from_field(&expiry, now));
+        value_at(paths.expiry).and_then(|expiry| lifetime::from_field(&expiry, now));
     // `expires_in` belongs to the access token.
     let by_standard_fields = (!is_id_token).then(|| earliest(&found.expiries)).flatten();
     let by_token = lifetime::from_jwt(token.expose_str().unwrap_or(""), answer.date());
@@ -271,7 +286,7 @@ pub(crate) fn read(
                 lifetime::earliest([by_configured_field.or(by_standard_fields), by_token]),
             )
         },
-        refresh_token: at(paths.refresh_token)
+        refresh_token: value_at(paths.refresh_token)
             .and_then(text)
             .or(found.refresh_token),
         // Keycloak sends 0 for refresh tokens that do not expire.
@@ -291,6 +306,8 @@ fn fields(body: &[u8], wanted: &str) -> Result<ResponseFields, UnusableResponse>
     let path: Vec<String> = wanted.split('.').map(snake_case_name).collect();
     let name = path.last().map_or(ACCESS_TOKEN, String::as_str);
     let mut fields = ResponseFields::default();
+
+    // Try a form first. If that has neither the wanted field nor an error, look for JSON.
     if !body.starts_with(b"{") {
         for (key, value) in url::form_urlencoded::parse(body) {
             let key = snake_case_name(&key);

@@ -58,9 +58,10 @@ pub(crate) async fn request(
     let has_error = body.is_some_and(|body| {
         body["ok"] == false || body["error"].as_str().is_some_and(|e| !e.is_empty())
     });
-    if (answer.status.is_success() && !has_error)
-        || (is_bearer && answer.status == StatusCode::UNAUTHORIZED)
-    {
+
+    // If the token itself authenticates the request, 401 means that it is already invalid.
+    let is_already_invalid = is_bearer && answer.status == StatusCode::UNAUTHORIZED;
+    if (answer.status.is_success() && !has_error) || is_already_invalid {
         return Ok(RevocationOutcome::Revoked);
     }
 
@@ -86,6 +87,8 @@ fn add_token(
     let (format, token) = (attempt.config.revocation.format, token.expose());
     let id = attempt.material.get("client_id").unwrap_or_default();
     let unfit = |name| bad_material(name, MaterialError::InvalidHeaderValue);
+
+    // `None` is the form of RFC 7009. The vendors' own formats use JSON, if they have a body.
     request.is_json = format.is_some();
     match format {
         None => {
@@ -140,7 +143,8 @@ fn add_token(
     Ok(None)
 }
 
-/// Replaces the client authentication of OAuth by the issuer's own.
+/// Replaces the client authentication of OAuth by the issuer's own. `add` puts the client secret
+/// where this issuer expects it.
 fn authenticate(
     attempt: &Attempt<'_>,
     request: &mut ExchangeRequest,
@@ -155,6 +159,8 @@ fn authenticate(
     })?;
     (request.client, request.other_client) = (RequestAuth::default(), None);
     add(&mut request.client, secret);
+
+    // Errors must not repeat the header's credentials, which follow a scheme such as `Basic`.
     if let Some(header) = &mut request.client.authorization {
         header.set_sensitive(true);
         request.redactor.add(

@@ -23,7 +23,8 @@ pub(crate) fn material(token: Secret, began: SystemTime, lifetime: Option<Durati
     LoginMaterial::AccessToken(LoginAccessToken { token, expires_at }).encode()
 }
 
-/// The token, with the time that it has left.
+/// Returns the stored token with the time that it has left, without a request. Fails once it has
+/// expired.
 pub(crate) fn mint(access: LoginAccessToken, now: SystemTime) -> Result<Minted, Failure> {
     let left = access
         .expires_at

@@ -35,7 +35,8 @@ pub struct GitHubAppInstallation;
 
 const PUBLIC_API: &str = "https://api.github.com";
 
-/// GitHub allows ten minutes on its own clock; the timestamp is one minute in the past.
+/// The validity of the app's JWT. GitHub allows ten minutes on its own clock, so the JWT is shorter
+/// and is dated one minute (`BACKDATE`) in the past.
 const JWT_LIFETIME: Duration = Duration::from_secs(9 * 60);
 const BACKDATE: Duration = Duration::from_secs(60);
 
@@ -134,8 +135,9 @@ fn permissions(text: &str) -> Result<Map<String, Value>, MaterialError> {
     }
 }
 
-/// The API of github.com, or of a GitHub Enterprise Server (`https://HOST/api/v3`). OpenShell's
-/// profiles have the whole endpoint of an installation.
+/// The API of github.com, or of a GitHub Enterprise Server (`https://HOST/api/v3`). In profiles
+/// imported from OpenShell, `token_url` is the whole endpoint of an installation, so that part is
+/// removed.
 fn api_base_url(setup: &Setup<'_>) -> String {
     let base = match setup.config.token_url.as_str() {
         "" => PUBLIC_API,
@@ -165,8 +167,8 @@ fn request_body(setup: &Setup<'_>) -> Result<Value, Failure> {
         body.insert(REPOSITORY_IDS.to_owned(), json!(ids));
     }
     if let Some(text) = material.get(PERMISSIONS) {
-        let asked = permissions(text).map_err(|problem| bad_material(PERMISSIONS, problem))?;
-        body.insert(PERMISSIONS.to_owned(), Value::Object(asked));
+        let requested = permissions(text).map_err(|problem| bad_material(PERMISSIONS, problem))?;
+        body.insert(PERMISSIONS.to_owned(), Value::Object(requested));
     }
 
     Ok(Value::Object(body))
@@ -230,6 +232,7 @@ struct GrantedAccess {
     repositories: Value,
 }
 
+/// Reads the token, and the fields of [`GrantedAccess`] as JSON.
 fn read_with_access(answer: &IssuerResponse) -> Result<(Minted, Value), UnusableResponse> {
     let minted = read(answer)?;
     Ok((minted, json!(response::json::<GrantedAccess>(answer)?)))
@@ -273,12 +276,13 @@ impl CredentialRefresher for GitHubAppInstallation {
         token: &Secret,
         _hint: &str,
     ) -> Result<RevocationOutcome, Failure> {
-        // The profile's revocation endpoint is that of github.com.
-        let own = format!("{}/installation/token", api_base_url(attempt));
+        // The profile's revocation endpoint is that of github.com. If the refresh names another
+        // server, the token has to be revoked there.
+        let at_configured_server = format!("{}/installation/token", api_base_url(attempt));
         let url = if attempt.config.token_url.is_empty() {
             attempt.config.revoke_url.as_str()
         } else {
-            own.as_str()
+            at_configured_server.as_str()
         };
         let request = IssuerRequest::bare(Method::DELETE, url);
         let (request, redactor) = authorized(attempt, request, token.expose(), "token")?;

@@ -64,12 +64,14 @@ impl CredentialRefresher for IbmIamApikey {
     }
 
     fn endpoints(&self, setup: &Setup<'_>) -> Vec<(&'static str, String)> {
-        // A virtual server needs no route to IAM.
+        // With the host's identity, no endpoint is listed: a virtual server gets its token from its
+        // metadata service, and need not be able to reach IAM.
         Vec::from_iter((!setup.uses(Identity::Host)).then(|| ("token_url", endpoint(setup))))
     }
 
     fn check(&self, setup: &Setup<'_>) -> Vec<FieldError> {
         if setup.uses(Identity::Host) {
+            // The profile is optional, but cannot be given by both its id and its name.
             setup
                 .material
                 .check_either(PROFILE_ID, &[], &[PROFILE_NAME])

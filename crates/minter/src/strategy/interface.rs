@@ -29,7 +29,8 @@ pub trait CredentialRefresher: Send + Sync {
         Vec::new()
     }
 
-    /// What a mint needs of the replica's host, if the refresh has its identity.
+    /// The token that a mint requests from the replica's host; `None` if the refresh does not use
+    /// the host's identity.
     fn host_request(&self, _setup: &Setup<'_>) -> Option<HostRequest> {
         None
     }

@@ -35,6 +35,7 @@ pub(crate) async fn revoke(
             tokens = vec![access.token];
         }
         if grant_revoked_by == Some(TokenKind::Access) {
+            // The newest access token is enough to revoke the grant.
             tokens = Vec::from_iter(tokens.pop());
         } else {
             for token in refresher.grant_tokens(attempt)? {
@@ -43,11 +44,14 @@ pub(crate) async fn revoke(
         }
     }
 
+    // So far, `outcomes` has only the results for refresh tokens.
     let grant_remains = outcomes.contains(&RevocationOutcome::Unsupported);
+    let has_grant_ended = outcomes == [RevocationOutcome::Revoked];
+
+    // An issuer that revokes through the refresh token needs no requests for the access tokens.
     if grant_revoked_by == Some(TokenKind::Refresh) && !outcomes.is_empty() {
         tokens.clear();
     }
-    let has_grant_ended = outcomes == [RevocationOutcome::Revoked];
     for token in &tokens {
         match refresher.revoke(attempt, token, ACCESS_TOKEN).await {
             // Issuers have many ways to refuse a token that has just ended with its grant.
@@ -56,6 +60,8 @@ pub(crate) async fn revoke(
         }
     }
 
+    // The revocation has succeeded if the issuer has revoked some token, and the grant does not
+    // remain.
     let cause = if outcomes.is_empty() {
         "nothing was sent to the issuer: the last configuration of the refresh has minted no live token"
     } else if grant_remains {

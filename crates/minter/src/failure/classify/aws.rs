@@ -90,8 +90,8 @@ pub(super) fn may_be_stale_token(code: &str) -> bool {
     )
 }
 
-/// An error of the Query protocol: a single one, or the first of a list, as in older services and
-/// moto.
+/// An error response of AWS's Query protocol. It has one error, or a list of them as in older
+/// services and in moto, a mock of AWS.
 #[derive(Deserialize)]
 struct QueryErrorResponse {
     #[serde(rename = "Error")]

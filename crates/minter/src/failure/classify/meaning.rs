@@ -139,14 +139,15 @@ const TEMPORARY: &[&str] = &[
 /// How an answer says that the grant is dead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum DeadGrant {
-    /// It names a token, a session or a user. Only a token endpoint's usual statuses make that
-    /// credible.
+    /// It names a token, a session or a user. A proxy could say that too, so it counts only with
+    /// the statuses that token endpoints use: 2xx, 400, 401 and 403.
     Implied,
     /// It names the refresh token.
     Named,
 }
 
-/// Whether the answer to a refresh says that its grant is dead.
+/// The strongest evidence in the response to a refresh that its grant is dead; `None` if there is
+/// none.
 pub(super) fn dead_grant(error: &IssuerError) -> Option<DeadGrant> {
     let code = error.code.to_ascii_lowercase();
     if REQUEST_ERROR_CODES.contains(&&*code) || is_temporary(error) {
@@ -166,8 +167,12 @@ pub(super) fn dead_grant(error: &IssuerError) -> Option<DeadGrant> {
 /// Whether the response says that the failure is temporary, whatever its error code.
 pub(super) fn is_temporary(error: &IssuerError) -> bool {
     let words = Words::split(&error.description);
-    let is_ended = words.contains_any(REFRESH_TOKEN) && words.contains_any(&["revoked", "invalid"]);
-    (words.contains_any(TEMPORARY) && !is_ended)
+
+    // A description that calls the refresh token revoked or invalid is not temporary, even if it
+    // also says "try again later".
+    let rejects_refresh_token =
+        words.contains_any(REFRESH_TOKEN) && words.contains_any(&["revoked", "invalid"]);
+    (words.contains_any(TEMPORARY) && !rejects_refresh_token)
         || Words::split(&error.code).contains_any(TEMPORARY)
 }
 
@@ -196,6 +201,7 @@ impl Words {
         phrases.any(|phrase| self.0.contains(&format!(" {phrase} ")))
     }
 
+    /// Whether this one sentence or error code says that the grant is dead.
     fn dead_grant(&self) -> Option<DeadGrant> {
         let token_has_ended =
             self.contains_any(PERMANENTLY_INVALID) || self.contains_any(INVALID_TOKEN);

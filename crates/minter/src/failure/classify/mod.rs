@@ -76,8 +76,8 @@ impl ErrorClassifier<'_> {
         self.response_with_meaning(answer, why, None)
     }
 
-    /// Like [`response`](Self::response), with the meaning of the error code, if the configuration
-    /// of the refresh has it.
+    /// Like [`response`](Self::response), where `meaning` is the class that the refresh's material
+    /// assigns to the error code, as in `error.token_revoked=grant`.
     pub(crate) fn response_with_meaning(
         &self,
         answer: &IssuerResponse,
@@ -86,22 +86,26 @@ impl ErrorClassifier<'_> {
     ) -> Failure {
         let status = answer.status.as_u16();
         let body = ErrorBody::from_response(answer);
-        let known = self.vendor_error(answer, &body);
+        let vendor_error = self.vendor_error(answer, &body);
 
         // The first rule that applies decides: the configured meaning, then the vendor's codes,
         // then the standard.
         let mut class = match (status, why) {
+            // A success without a usable token. The issuer may have used the material.
             (200..=299, UnusableResponse::Problem(_)) => self
                 .dead_grant(&body.error, DeadGrant::Implied)
                 .unwrap_or_else(|| self.unknown_outcome()),
             (200..=499, _) if let Some(meaning) = meaning => meaning,
-            (400..=499, _) if let Some((class, _)) = known => class,
+            (400..=499, _) if let Some((class, _)) = vendor_error => class,
+            // The statuses with which token endpoints refuse. The text comes before the code,
+            // because some issuers send a permanent code for a temporary problem.
             (200..=299 | 400 | 401 | 403, _) => throttled_by_text(&body.error)
                 .or_else(|| temporary_by_text(&body.error))
                 .or_else(|| self.dead_grant(&body.error, DeadGrant::Implied))
                 .or_else(|| self.standard_code(&body.error.code))
                 .or_else(|| (status == 403 && is_html(answer)).then_some(FailureClass::Throttled))
                 .unwrap_or(FailureClass::UnknownRefusal),
+            // Redirects are not followed, so the configured endpoint has to change.
             (300..=399, _) => FailureClass::ConfigRefused,
             (408 | 425 | 503, _) => FailureClass::Transient,
             (429, _) => FailureClass::Throttled,
@@ -113,7 +117,7 @@ impl ErrorClassifier<'_> {
             _ => self.unknown_outcome(),
         };
 
-        let mut hint = match known {
+        let mut hint = match vendor_error {
             Some((_, hint)) => hint.to_owned(),
             None => remedy(class, self.schema, &body.error).to_owned(),
         };
@@ -184,22 +188,23 @@ impl ErrorClassifier<'_> {
     /// Whether the refusal may be caused by the request's authentication.
     fn may_be_caused_by_proof(&self, status: u16, code: &str) -> bool {
         let is_github = self.strategy == Strategy::GitHubAppInstallation;
-        let special = match self.proof {
+        let is_vendor_error = match self.proof {
             Proof::Static => return false,
             Proof::Timestamped => aws::may_be_clock_skew(code) || (is_github && status == 401),
             Proof::FromFile => aws::may_be_stale_token(code),
         };
-        special || matches!(code, "invalid_grant" | "invalid_client" | "invalid_request")
+        is_vendor_error || matches!(code, "invalid_grant" | "invalid_client" | "invalid_request")
     }
 
-    /// Recognizes a dead grant by the issuer's wording, if the evidence is at least `least`. This
-    /// applies only to strategies that store a grant.
-    fn dead_grant(&self, error: &IssuerError, least: DeadGrant) -> Option<FailureClass> {
+    /// Recognizes an expired or revoked grant by the issuer's wording, if the evidence is at least
+    /// `min_evidence`. This applies only to strategies that store a grant.
+    fn dead_grant(&self, error: &IssuerError, min_evidence: DeadGrant) -> Option<FailureClass> {
         // An assertion or a token file that has expired is replaced for the next mint.
         let is_exchange = self.strategy == Strategy::OAuth2TokenExchange;
         let is_stored =
             self.strategy.has_long_lived_grant() || (is_exchange && self.proof == Proof::Static);
-        let has_ended = is_stored && meaning::dead_grant(error).is_some_and(|said| said >= least);
+        let has_ended =
+            is_stored && meaning::dead_grant(error).is_some_and(|found| found >= min_evidence);
         let refused = self.schema.refused;
         (has_ended && refused == FailureClass::GrantRefused).then_some(refused)
     }
@@ -316,15 +321,18 @@ impl ErrorBody {
 
         let plain = plain_text(body);
         let body = parse(body);
-        // Fitbit and Strava send a list.
+
+        // The error can be a nested object, or the first item of a list (Fitbit and Strava).
         let nested = ["error", "errors", "fault"].iter().find_map(|name| {
             let inner = body.get(*name)?;
             inner.get(0).unwrap_or(inner).as_object()
         });
+
         let (mut code, mut description) = match nested {
             Some(error) => {
                 let error = with_snake_case_names(error);
                 let code = first_text(&["code", "error_type", "type", "status"], &error);
+                // An error that names a field gets a description such as `refresh_token: invalid`.
                 let text = match first_text(&["field"], &error) {
                     field if field.is_empty() => first_text(
                         &["message", "faultstring", "detail", "description", "title"],
@@ -367,6 +375,8 @@ impl ErrorBody {
             }
         }
 
+        // Microsoft Entra has numbered errors, which it lists in `error_codes` and quotes in the
+        // description, as in `AADSTS50196`.
         let numbers = body.get("error_codes").and_then(Value::as_array);
         let mut aadsts: Vec<u64> = numbers
             .into_iter()
@@ -375,6 +385,7 @@ impl ErrorBody {
             .collect();
         aadsts.extend(numbers_after("AADSTS", &description));
 
+        // A more specific code is in a field of its own, or in the details of Google's APIs.
         let mut subtype = first_text(&["error_subtype", "suberror"], &body);
         if let Some(details) = nested.and_then(|error| error.get("details")?.as_array()) {
             let mut reasons = details.iter().map(|detail| text(detail.get("reason")));

@@ -131,7 +131,8 @@ impl Transport {
         })
     }
 
-    /// Gives a failed connection that has no better remedy a hint about an ignored proxy.
+    /// If the replica ignores a proxy in its environment, adds a hint about that to an unsent
+    /// request that has no remedy yet.
     fn mention_proxy(&self, mut no_answer: NoAnswer) -> NoAnswer {
         if let NoAnswer::Unsent { remedy, .. } = &mut no_answer
             && remedy.is_empty()
@@ -143,7 +144,8 @@ impl Transport {
         no_answer
     }
 
-    /// The description of the first request.
+    /// The description of the first request; `None` unless this transport only explains requests
+    /// and has been given one.
     pub(crate) fn explanation(&self) -> Option<String> {
         let kept = self.explanation.as_ref()?;
         kept.lock().unwrap_or_else(PoisonError::into_inner).clone()
@@ -218,22 +220,23 @@ impl Transport {
         let (route, permit) = route?;
         let issuer = route.name;
 
+        // The request body takes `right` when it is written, which tells whether anything was sent.
         let right = Arc::new(SendRight::default());
         let revoke = RevokeOnDrop(Arc::clone(&right));
         let mut exchange = pin!(PreparedAddresses::scope(
             route.addresses,
             exchange(route.client, endpoint, request, deadline, &right)
         ));
-        let mut ended = within_deadline(&**deadline, exchange.as_mut()).await;
+        let mut outcome = within_deadline(&**deadline, exchange.as_mut()).await;
 
         // Once the request is sent, its response may hold the only copy of a new refresh token, so
         // wait longer for it.
-        if ended.is_none() && right.is_taken() {
+        if outcome.is_none() && right.is_taken() {
             let deadline = ResponseDeadline(&**deadline);
-            ended = within_deadline(&deadline, exchange.as_mut()).await;
+            outcome = within_deadline(&deadline, exchange.as_mut()).await;
         }
-        if ended.is_none() && right.is_taken() {
-            ended = timeout(LATE_RESPONSE_TIMEOUT, exchange).await.ok();
+        if outcome.is_none() && right.is_taken() {
+            outcome = timeout(LATE_RESPONSE_TIMEOUT, exchange).await.ok();
         }
 
         drop(revoke);
@@ -245,7 +248,9 @@ impl Transport {
             Delivery::MaybeSent
         };
 
-        match ended {
+        // Report to the circuit breaker. A request that was held back by the deadline or by an
+        // unconfirmed ticket says nothing about the issuer, so its permit is only dropped.
+        match outcome {
             Some(Ok(answer)) => {
                 if answer.status.is_server_error() {
                     permit.failed();
@@ -295,6 +300,7 @@ fn client_builder(config: &Config) -> reqwest::ClientBuilder {
         .connect_timeout(Duration::from_millis(config.connect_timeout_ms))
 }
 
+/// Connects, sends the request and reads the response.
 async fn exchange(
     client: &reqwest::Client,
     endpoint: CheckedEndpoint,

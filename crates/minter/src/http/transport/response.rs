@@ -78,6 +78,7 @@ impl std::fmt::Debug for IssuerResponse {
     }
 }
 
+/// Reads a response. Its body is `None` if it is longer than [`ANSWER_MAX`].
 pub(super) async fn read(
     mut response: reqwest::Response,
 ) -> Result<IssuerResponse, reqwest::Error> {
@@ -91,7 +92,8 @@ pub(super) async fn read(
             (body.len() <= ANSWER_MAX).then_some(body)
         });
 
-        // Some servers never end a response, or end it with an error.
+        // Stop at the size limit, and after a complete JSON object: some servers never end a
+        // response, or end it with an error.
         if body.as_ref().is_none_or(|body| is_complete(body)) {
             break;
         }

@@ -1,4 +1,5 @@
-//! Finds the way to an issuer: directly or through a proxy, and at which addresses.
+//! Decides whether a request goes to its issuer directly or through a proxy, and looks up the
+//! addresses to connect to.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -15,9 +16,10 @@ use crate::limits::issuer_limiter::IssuerPermit;
 /// Time for the lookup of an issuer behind a proxy: such networks often know only their own names.
 const BEHIND_PROXY_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// The HTTP client and the addresses for one request. It is unrelated to the routes of models.
 pub(super) struct Route<'a> {
     pub(super) client: &'a reqwest::Client,
-    /// Those of the issuer or of its proxy. Empty if the issuer's URL has an IP address.
+    /// The addresses of the issuer or of its proxy. Empty if the issuer's URL has an IP address.
     pub(super) addresses: Vec<SocketAddr>,
     /// How errors name the destination.
     pub(super) name: String,
@@ -42,6 +44,7 @@ impl Transport {
         let mut name = endpoint.authority.clone();
 
         let addresses = if let Some(proxy) = self.proxies.for_host(host) {
+            // This lookup only protects against SSRF. Its addresses are not used.
             if let Err(NoAddress::Refused(refused)) =
                 self.resolver.allowed(host, BEHIND_PROXY_TIMEOUT).await
             {
@@ -81,11 +84,15 @@ impl Transport {
     }
 }
 
+/// The time limit for a DNS lookup: a quarter of the remaining time for a scheduled mint, and three
+/// quarters for other requests.
+///
 /// A mint keeps most of its time for the response, because a late one would put it in doubt. If the
 /// lookup takes longer, nothing is sent, and the retry uses the lookup's result.
 fn lookup_limit(deadline: &dyn MintDeadline) -> Duration {
     let quarter = deadline.remaining_for_response() / 4;
-    if deadline.requester().is_some() {
+    let is_scheduled_mint = deadline.requester().is_some();
+    if is_scheduled_mint {
         quarter
     } else {
         quarter * 3

@@ -47,8 +47,9 @@ fn verifier(
     Ok(Arc::new(ListedServers::new(Arc::new(chains), listed)))
 }
 
-/// Replaces the names that WebPKI has for an untrusted certificate. They reach this crate only as
-/// text. Also returns the remedy, which is empty for other errors.
+/// Returns the cause and the remedy of a failed connection. WebPKI's errors for an untrusted
+/// certificate, which reach this crate only as text, get a readable description. Any other cause is
+/// returned unchanged, with an empty remedy.
 pub(super) fn explain(cause: String) -> (String, &'static str) {
     if cause.contains("UnknownIssuer") || cause.contains("CaUsedAsEndEntity") {
         let remedy =

@@ -96,6 +96,8 @@ fn container_url(variables: &HostVariables) -> Result<Option<String>, Failure> {
             .map(str::to_owned)
     });
 
+    // Plain HTTP may go only to this host or to the container agent. Without a URL, there is
+    // nothing to check.
     let is_allowed = |url: Url| {
         let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
         url.scheme() == "https" || is_loopback(host) || CONTAINER_HOSTS.contains(&host)

@@ -33,6 +33,8 @@ pub(super) async fn token(
     client_id: Option<&str>,
 ) -> Result<HostToken, Failure> {
     let client_id = client_id.or(variables.get("AZURE_CLIENT_ID"));
+
+    // Azure ML and Cloud Shell set only `MSI_ENDPOINT`.
     if variables.get("IDENTITY_ENDPOINT").is_none()
         && let Some(url) = variables.get("MSI_ENDPOINT")
     {
@@ -56,6 +58,7 @@ pub(super) async fn token(
         secret,
         variables.get("AZURE_FEDERATED_TOKEN_FILE"),
     ) {
+        // App Service and Container Apps.
         (Some(url), Some(secret), _) => (
             url.to_owned(),
             "2019-08-01",
@@ -66,12 +69,14 @@ pub(super) async fn token(
                 "IDENTITY_ENDPOINT belongs to Azure Arc or Service Fabric, which are not supported",
             ));
         }
+        // AKS workload identity.
         (None, _, Some(file)) => {
             return Ok(HostToken::from_jwt(
                 exchange_pod_token(attempt, variables, file, resource, client_id).await?,
                 "oid",
             ));
         }
+        // A virtual machine, with IMDS.
         (None, _, None) => (instance_url(variables), "2018-02-01", None),
     };
 
@@ -91,7 +96,8 @@ pub(super) async fn token(
     ))
 }
 
-/// Azure ML provides a secret with the endpoint. Cloud Shell provides none, and takes a form.
+/// Gets a token from `MSI_ENDPOINT`. With a `secret`, that belongs to Azure ML. Without one, it
+/// belongs to Cloud Shell, which takes a form.
 async fn token_from_msi_endpoint(
     url: &str,
     secret: Option<&str>,

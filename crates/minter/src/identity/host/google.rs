@@ -1,4 +1,5 @@
-//! The metadata server of GCE, GKE and Cloud Run, as `google-auth` calls it.
+//! Gets the token of the host's service account from the metadata server of GCE, GKE or Cloud Run,
+//! with the same requests as the library `google-auth`.
 
 use evermint_core::mint::Failure;
 

@@ -1,5 +1,7 @@
-//! Trusted profiles, as `ibm-cloud-sdk-core` gets their tokens: with the compute resource token of
-//! a pod, or from the metadata service of a virtual server.
+//! Gets the token of a *trusted profile*, which is IBM Cloud's identity for a workload.
+//!
+//! As in `ibm-cloud-sdk-core`, a pod exchanges the compute resource token in a file, and a virtual
+//! server calls its metadata service.
 
 use std::path::Path;
 
@@ -32,6 +34,8 @@ pub(super) async fn token(
     profile: Profile<'_>,
     token_url: &str,
 ) -> Result<HostToken, Failure> {
+    // A variable that names a token file has priority, then one that names a metadata service.
+    // Without either, a token file at a default path shows that this is a pod.
     let server = variables.get("IBMCLOUD_CR_VPC_URL");
     let default_file = || {
         TOKEN_FILES

@@ -1,7 +1,8 @@
-//! The identity that a cloud gives to the replica's machine or pod.
+//! Gets tokens for the identity that a cloud gives to the replica's machine or pod. They are cached
+//! for a few seconds, so that simultaneous mints share one request.
 //!
-//! Only the variables of the replica's process decide an address, as in the vendors' SDKs. A
-//! refresh chooses a [`HostRequest`], whose values go into queries and bodies.
+//! As in the vendors' SDKs, only the replica's environment variables decide the address of a
+//! metadata service. A refresh supplies only a [`HostRequest`], with parameters such as scopes.
 
 mod aws;
 mod azure;
@@ -62,6 +63,8 @@ impl Attempt<'_> {
         Ok(self.ask_host(request).await?.principal)
     }
 
+    /// Checks that the workspace may use the host's identity, and gets its token before the
+    /// deadline.
     async fn ask_host(&self, request: &HostRequest) -> Result<HostToken, Failure> {
         self.context.host.allows(self.config)?;
         if self.context.transport.explanation.is_some() {
@@ -106,6 +109,7 @@ impl Attempt<'_> {
             None => slot.insert(self.fetch(request).await),
         };
 
+        // The lifetime counts from the request, which an earlier mint may have sent.
         let mut token = shared.result.clone()?;
         if let Some(lifetime) = &mut token.minted.lifetime {
             *lifetime = lifetime.saturating_sub(shared.asked_at.elapsed());
@@ -116,6 +120,8 @@ impl Attempt<'_> {
         Ok(token)
     }
 
+    /// Requests a token from the cloud's metadata service, and decides how long the result is
+    /// cached.
     async fn fetch(&self, request: &HostRequest) -> SharedAnswer {
         let (variables, asked_at) = (&self.context.host.variables, Instant::now());
         let fetched = timeout(FETCH_TIMEOUT, async {
@@ -135,6 +141,8 @@ impl Attempt<'_> {
             .await
             .unwrap_or_else(|_| Err(failed("its metadata service does not answer")));
 
+        // A token that expires soon is cached for only an eighth of its lifetime, but at least for
+        // a quarter of a second.
         let cache_time = match &result {
             Ok(token) => token.minted.lifetime.map_or(SHARE_MAX, |left| {
                 (left / 8).clamp(SHARE_FAILURE / 4, SHARE_MAX)

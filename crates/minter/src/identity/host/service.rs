@@ -49,6 +49,7 @@ impl MetadataRequest<'_> {
             url.query_pairs_mut().extend_pairs(self.query);
         }
 
+        // `send_once` returns `UnknownRefusal` for the statuses that are not worth another try.
         let mut pauses = RETRY_PAUSES.into_iter();
         loop {
             match (self.send_once(&url).await, pauses.next()) {
@@ -192,9 +193,9 @@ pub(super) fn time_until(end: &Value) -> Option<Duration> {
 
 /// Reads a token that the platform keeps in a file.
 pub(super) async fn read_file(path: &str) -> Result<Secret, Failure> {
-    let own = std::path::PathBuf::from(path);
+    let owned_path = std::path::PathBuf::from(path);
     let read = evermint_runtime::external_file::access(path.as_ref(), move || {
-        evermint_files::read_secret(&own)
+        evermint_files::read_secret(&owned_path)
     })
     .await;
     let token = read.flatten();

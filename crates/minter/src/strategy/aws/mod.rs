@@ -39,7 +39,7 @@ pub(crate) const OUTPUTS: Outputs = Outputs::Fixed(&[SECRET_KEY, SESSION_TOKEN])
 pub(crate) const SECRET_KEY: &str = "secret_access_key";
 pub(crate) const SESSION_TOKEN: &str = "session_token";
 
-/// The parameters that need a request to STS.
+/// The parameters that take effect only in a request to STS, and so not on the host's own session.
 const SESSION_PARAMETERS: [&str; 4] = [SESSION_NAME, DURATION, POLICY, POLICY_ARNS];
 
 /// The role and the session parameters.

@@ -29,7 +29,8 @@ pub(super) struct CommandFailure<'a> {
     pub(super) line: &'a CommandLine,
     /// Whether it prints a plain key.
     pub(super) is_for_key: bool,
-    /// Whether the command line runs it, before it is saved.
+    /// Whether this is the test run of `try_command`, which Evermint's command line makes before it
+    /// saves the command. It is unrelated to a grant on trial.
     pub(super) is_trial: bool,
 }
 
@@ -40,8 +41,12 @@ impl CommandFailure<'_> {
             NotRun::Unstarted(error) if error.kind() == ErrorKind::NotFound => {
                 let program = self.line.command.first().map_or("", String::as_str);
                 let problem = format!("cannot be started: {program} does not exist");
-                let remedy = if CloudTool::run_by(self.line).is_some() { "install the program again; if it has moved, correct the command, or use \
-                              `evermint provider update NAME --from-existing`" } else { "install the program again; if it has moved, correct the command" };
+                let remedy = if CloudTool::run_by(self.line).is_some() {
+                    "install the program again; if it has moved, correct the command, or use \
+                     `evermint provider update NAME --from-existing`"
+                } else {
+                    "install the program again; if it has moved, correct the command"
+                };
                 self.failure(FailureClass::Unsent, &problem, remedy)
             }
             NotRun::Unstarted(error) => {
@@ -76,6 +81,7 @@ impl CommandFailure<'_> {
             return self.failure(FailureClass::GrantRefused, &problem, &remedy);
         }
 
+        // A command has no exit code if a signal has killed it.
         let class = match result.status.code() {
             Some(TEMPFAIL) | None => FailureClass::Transient,
             Some(NOPERM) => FailureClass::GrantRefused,
@@ -113,7 +119,8 @@ impl CommandFailure<'_> {
         self.failure(FailureClass::GrantRefused, &problem, &remedy)
     }
 
-    /// The remedy when nothing shows whether the login has ended.
+    /// The remedy for a failure whose cause is unknown, and so may or may not be an expired login.
+    /// `errors` is the command's error output.
     fn uncertain_remedy(&self, errors: &str) -> String {
         if self.is_for_key && self.is_trial {
             return "correct the command, or log in to its service; it runs in /, without a terminal, and gets \
@@ -155,8 +162,9 @@ impl CommandFailure<'_> {
         }
     }
 
-    /// The command as its user can find it again. The arguments of an admin's command are not for
-    /// the readers of a workspace, so it goes by its name.
+    /// How a message refers to the command. A user's own command is quoted, without words that
+    /// could be tokens. An admin's command is only named, because the readers of a workspace must
+    /// not see its arguments.
     fn shown(&self) -> String {
         if !self.is_trial && !is_saved_key(self.name) {
             return format!("the command {} of the replicas' settings", self.name);
@@ -177,7 +185,8 @@ impl CommandFailure<'_> {
         format!("`{}`", redactor.clean(&line))
     }
 
-    /// The line of the error output that says the most, without secrets.
+    /// Picks the most useful part of the error output, and removes secrets from it. That is Vault's
+    /// list of reasons, or else the first line with the word "error", or else the first line.
     fn error_line(&self, result: &CommandOutput) -> String {
         // With `set -x`, a shell prints each command with its secrets after a `+`.
         let mut lines = result
@@ -187,7 +196,9 @@ impl CommandFailure<'_> {
         let with_error = lines
             .clone()
             .find(|line| line.to_ascii_lowercase().contains("error"));
-        // Vault lists the reasons below a general first line, and several below their number.
+
+        // Vault lists its reasons after `Errors:`, each after a `*`. If there are several, an item
+        // such as `2 errors occurred:` comes first.
         let listed = result.errors.split_once("Errors:").and_then(|(_, rest)| {
             let items = rest
                 .lines()

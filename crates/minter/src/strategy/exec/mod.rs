@@ -157,13 +157,16 @@ pub async fn try_command(
     })
 }
 
+/// Runs a command and parses its output: as a plain key if there is a `format`, and otherwise as
+/// JSON.
 async fn get_token(
     line: &CommandLine,
     format: Option<PlainFormat>,
     deadline: &dyn MintDeadline,
     failure: &CommandFailure<'_>,
 ) -> Result<PrintedToken, Failure> {
-    // Interpreters load code from their working directory, which could be a project.
+    // A key command runs in `/`. Interpreters load code from their working directory, which could
+    // otherwise be a project.
     let directory = format.is_some().then_some(Path::new("/"));
 
     let result = run(line, directory, deadline).await;

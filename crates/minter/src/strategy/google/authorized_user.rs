@@ -114,7 +114,9 @@ impl<'a> User<'a> {
     }
 }
 
-/// The file, if its user is one of a workforce pool. Google's STS has that grant.
+/// The credential file, if its user logged in through a *workforce pool*: with an external identity
+/// provider instead of a Google account. Such a grant is refreshed at Google's Security Token
+/// Service (STS).
 fn workforce_file(setup: &Setup<'_>) -> Option<UserFile> {
     UserFile::parse(setup.material.get(FILE)?)
         .ok()
@@ -178,6 +180,7 @@ impl CredentialRefresher for GoogleAuthorizedUser {
     async fn refresh(&self, attempt: &Attempt<'_>) -> Result<Minted, Failure> {
         let user = User::from_material(&attempt.material)?;
 
+        // The client authenticates with HTTP Basic for a workforce pool, and otherwise in the form.
         let mut form = EncodedForm::new("refresh_token");
         let authorization =
             workforce_file(attempt).map(|_| basic(&user.client_id, &user.client_secret));
@@ -187,6 +190,8 @@ impl CredentialRefresher for GoogleAuthorizedUser {
         }
         form.add(REFRESH_TOKEN, user.refresh_token.expose());
 
+        // With impersonation, the scopes are those of the service account's token, and go into the
+        // second request.
         let impersonation = google::impersonation(attempt, FILE);
         if !attempt.config.scopes.is_empty() && impersonation.is_none() {
             form.add("scope", attempt.config.scopes.join(" "));
@@ -204,6 +209,8 @@ impl CredentialRefresher for GoogleAuthorizedUser {
         let Some(account) = account else {
             return Ok(minted);
         };
+
+        // Serve the service account's token, but keep a new refresh token from the first response.
         let token = account.exchange(attempt, &minted.token);
         Ok(Minted {
             new_material: minted.new_material,

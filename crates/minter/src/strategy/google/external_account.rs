@@ -5,8 +5,12 @@
 //!
 //! The foreign token comes from a file, from material, from an access key of AWS, from an identity,
 //! or from a URL that `issuers.allow_endpoints` lists: an uploaded file must not decide what a
-//! replica calls or runs. A host at Google needs no federation: its own token is used, or
-//! impersonates.
+//! replica calls or runs. A host at Google needs no federation: its own token is served, or is
+//! exchanged for that of the service account.
+//!
+//! Google calls the foreign token the *subject token*, and exchanges it at its Security Token
+//! Service (STS). A *universe* is the domain of a cloud with Google's software: `googleapis.com`,
+//! or that of a sovereign cloud.
 
 use std::collections::BTreeMap;
 
@@ -203,7 +207,7 @@ impl ExternalAccount {
             (source.executable.is_some(), "executable", "a program"),
             (source.certificate.is_some(), "certificate", "a certificate"),
         ];
-        match refused.iter().find(|(is, _, _)| *is) {
+        match refused.iter().find(|(is_present, _, _)| *is_present) {
             Some(&(_, field, description)) => {
                 Err(MaterialError::ForbiddenTokenSource { field, description })
             }
@@ -221,6 +225,7 @@ impl ExternalAccount {
             },
         };
 
+        // Separate items of material override the file.
         if let Some(path) = material.get(TOKEN_FILE) {
             account.credential_source.file = Some(path.to_owned());
         }
@@ -242,11 +247,12 @@ impl ExternalAccount {
         Ok(account)
     }
 
+    /// The configured endpoint, or else the file's, or else the STS of the file's universe.
     fn token_endpoint(&self, setup: &Setup<'_>) -> Endpoint {
         let universe = self.universe_domain.as_deref();
         let foreign = universe.filter(|u| google::is_foreign(Some(u)));
-        let own = foreign.map(|universe| format!("https://sts.{universe}/v1/token"));
-        let uploaded = self.token_url.clone().or(own);
+        let universe_sts = foreign.map(|universe| format!("https://sts.{universe}/v1/token"));
+        let uploaded = self.token_url.clone().or(universe_sts);
         Endpoint::for_tokens(setup, FILE, uploaded, google::STS_URLS)
     }
 
@@ -326,6 +332,8 @@ impl ExternalAccount {
         }
 
         let source = &self.credential_source;
+
+        // Without an audience there is no federation, so the host must be at Google.
         if self.audience.is_empty() {
             return Some(HostRequest::Google(self.scopes(setup)));
         }
@@ -333,6 +341,7 @@ impl ExternalAccount {
             return Some(HostRequest::Aws);
         }
 
+        // Otherwise the file must name Azure's metadata service, without unknown parameters.
         let url = url::Url::parse(source.url.as_deref()?).ok()?;
         let parameter = |name| {
             url.query_pairs()
@@ -352,7 +361,9 @@ impl ExternalAccount {
         })
     }
 
-    /// The scopes of the first token.
+    /// The scopes of the token from STS or from the host. If it is only used to impersonate a
+    /// service account, it needs `cloud-platform`, and the refresh's scopes go into that second
+    /// request.
     fn scopes(&self, setup: &Setup<'_>) -> Vec<String> {
         match self.service_account_impersonation_url {
             Some(_) => vec![google::CLOUD_PLATFORM.to_owned()],
@@ -360,6 +371,7 @@ impl ExternalAccount {
         }
     }
 
+    /// Checks a refresh that uses the identity of the host or of the cluster.
     fn check_identity(&self, setup: &Setup<'_>) -> Option<FieldError> {
         let problem = if setup.uses(Identity::Host) {
             if self.host_request(setup).is_some() {
@@ -423,7 +435,8 @@ impl ExternalAccount {
         errors
     }
 
-    /// The foreign token.
+    /// Gets the foreign token from the first source that is configured. The [`Proof`] tells the
+    /// classification of a refusal where the token came from.
     async fn subject(&self, attempt: &Attempt<'_>) -> Result<(Secret, Proof), Failure> {
         if let Some(token) = attempt.material.secret(TOKEN) {
             return Ok((token.clone(), Proof::Static));

@@ -1,4 +1,5 @@
-//! Common parts of Google's credential files.
+//! Common parts of the Google strategies: reading credential files, and *impersonation*, in which
+//! the caller's token is exchanged for one of a service account.
 
 pub(crate) mod authorized_user;
 mod endpoint;
@@ -74,7 +75,8 @@ pub(crate) struct Impersonation {
 pub(crate) const DEFAULT_LIFETIME_SECS: u32 = 3_600;
 
 impl Impersonation {
-    /// The endpoint, if the credential file is in the material `file`.
+    /// The endpoint, and whether it is Google's own. `file` is the name of the material with the
+    /// credential file, for errors.
     fn endpoint(&self, file: &'static str) -> Endpoint {
         let is_googles = self
             .url

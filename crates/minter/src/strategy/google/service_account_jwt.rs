@@ -103,8 +103,8 @@ struct SigningAccount<'a> {
     signer: AssertionSigner,
     /// Must not appear in an error.
     secret: Secret,
-    /// Whether it belongs to another universe than googleapis.com. These accept assertions as
-    /// tokens, and do not exchange them.
+    /// Whether it belongs to another *universe* than googleapis.com, such as a sovereign cloud. The
+    /// APIs there accept a signed assertion as the token, so it is not exchanged.
     is_foreign: bool,
 }
 

@@ -114,6 +114,9 @@ pub(super) async fn fetch(attempt: &Attempt<'_>, url: &str) -> Result<Secret, Fa
         let left = lifetime::left_in_jwt(token.expose_str().unwrap_or(""), SystemTime::now());
         left.is_some_and(|left| left >= ID_TOKEN_LIFETIME_MIN)
     };
+
+    // Prefer an ID token. The refresh token is exchanged only if the stored ID token is missing or
+    // about to expire.
     let (subject, kind) = match (material.get(ID_TOKEN_FILE), material.secret(REFRESH_TOKEN)) {
         (Some(path), _) => {
             request.proof = Proof::FromFile;

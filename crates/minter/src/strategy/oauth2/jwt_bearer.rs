@@ -108,8 +108,8 @@ fn lifetime(text: &str) -> Result<Duration, MaterialError> {
 /// Parses additional claims. Claims with a field of their own are not allowed.
 fn claims(text: &str) -> Result<Map<String, Value>, MaterialError> {
     let claims = object(text)?;
-    let own = ["iss", "sub", "aud", "iat", "exp", "jti"];
-    match own.into_iter().find(|name| claims.contains_key(*name)) {
+    let reserved = ["iss", "sub", "aud", "iat", "exp", "jti"];
+    match reserved.into_iter().find(|name| claims.contains_key(*name)) {
         Some(name) => Err(MaterialError::ReservedClaim(name)),
         None => Ok(claims),
     }
@@ -151,23 +151,33 @@ impl CredentialRefresher for OAuth2JwtBearer {
 
     fn check(&self, setup: &Setup<'_>) -> Vec<FieldError> {
         let material = &setup.material;
-        let own = [
+
+        // These fields apply only to an assertion that is signed here with `private_key`.
+        let signing_fields = [
             KEY, ISSUER, SUBJECT, AUDIENCE, KEY_ID, ALGORITHM, LIFETIME, CLAIMS,
         ];
-        let mut errors = identity_assertion::check(setup, &[&own[..], &[FILE][..]].concat());
+        let mut errors =
+            identity_assertion::check(setup, &[&signing_fields[..], &[FILE][..]].concat());
+
         if setup.uses(Identity::Cluster) {
             errors.extend(setup.refuse_if_given(
                 &[AUDIENCE, ALGORITHM, LIFETIME, CLAIMS],
                 "does not apply to the cluster's assertions; identity_audience sets their audience",
             ));
         } else if !material.has(identity_assertion::TOKEN_URL) {
-            errors.extend(material.check_either(FILE, &[KEY, ISSUER], &own));
+            errors.extend(material.check_either(FILE, &[KEY, ISSUER], &signing_fields));
         }
 
-        // An invalid key is reported by the check of its own field.
+        // Check that the key fits its id and algorithm. A missing key was handled above, and an
+        // invalid one is reported by the check of its own field.
         let signer = AssertionSigner::from_material(material, [KEY, KEY_ID, ALGORITHM]);
-        let is_key = || (material.get(KEY)).is_some_and(|key| AssertionSigner::check(key).is_ok());
-        errors.extend(signer.err().filter(|error| error.field != KEY || is_key()));
+        let is_key_valid =
+            || (material.get(KEY)).is_some_and(|key| AssertionSigner::check(key).is_ok());
+        errors.extend(
+            signer
+                .err()
+                .filter(|error| error.field != KEY || is_key_valid()),
+        );
 
         errors.extend(setup.check_path(FILE));
         errors.extend(client::check(setup));

@@ -82,6 +82,8 @@ impl CredentialRefresher for OAuth2RefreshToken {
     }
 
     async fn refresh(&self, attempt: &Attempt<'_>) -> Result<Minted, Failure> {
+        // The material `refresh_token` can also hold the authorization code of a hosted login, or
+        // the access token of a login that gave no refresh token.
         if let Some(minted) = Box::pin(code::mint(attempt)).await {
             return minted;
         }
@@ -92,15 +94,16 @@ impl CredentialRefresher for OAuth2RefreshToken {
         }
 
         // Some issuers refuse a refresh with scopes (Salesforce), and others one without (Microsoft
-        // Entra).
-        let scope = if attempt.config.scopes.is_empty() {
+        // Entra). Configured scopes are always sent. Otherwise, the scopes of the login are sent
+        // only to an issuer that is known to need them.
+        let login_scope = if attempt.config.scopes.is_empty() {
             attempt.material.get(LOGIN_SCOPE)
         } else {
             None
         };
         let is_entra = KnownIssuer::at(&entra::token_url(attempt)) == Some(KnownIssuer::Entra);
         let needs_scope = is_entra || attempt.material.has(NEEDS_SCOPE);
-        let first_scope = if needs_scope { scope } else { None };
+        let first_scope = if needs_scope { login_scope } else { None };
 
         let first = request(attempt, old, first_scope).await?;
         let classifier = attempt.classifier(&first.redactor, first.proof);
@@ -126,14 +129,14 @@ impl CredentialRefresher for OAuth2RefreshToken {
                 &*classifier.code(&answer),
                 "invalid_request" | "invalid_scope"
             );
-        let scope_may_help = is_malformed && scope.is_some() && !needs_scope;
+        let scope_may_help = is_malformed && login_scope.is_some() && !needs_scope;
         if !scope_may_help {
             return Err(failure);
         }
 
         // Retry with the scope. If that works, remember it, so that later mints need only one
         // request.
-        let second = request(attempt, old, scope).await?;
+        let second = request(attempt, old, login_scope).await?;
         let tokens = exchange(attempt, second).await?;
         let mut minted = tokens.into_minted(REFRESH_TOKEN, old);
         let learned = (NEEDS_SCOPE.to_owned(), Secret::from("true"));

@@ -20,7 +20,9 @@ use crate::strategy::interface::CredentialRefresher;
 #[derive(Clone, Copy, Debug)]
 pub struct OAuth2TokenExchange;
 
-/// The material names of a token, its file and its type.
+/// The material names for one of the two tokens in an exchange: the token, its file and its type.
+/// The *subject* is the party that the new token stands for, and the optional *actor* acts on its
+/// behalf.
 struct Party {
     token: &'static str,
     file: &'static str,
