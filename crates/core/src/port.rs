@@ -96,7 +96,8 @@ pub trait StateView: Send + Sync + 'static {
     /// an older one afterwards.
     fn stable_position(&self) -> Position;
 
-    /// Waits at most `bound` until `position` is [stable](Self::stable_position). Returns whether it is.
+    /// Waits at most `bound` until `position` is [stable](Self::stable_position). Returns whether
+    /// it is.
     async fn wait_until_stable(&self, position: Position, _bound: Duration) -> bool {
         self.stable_position() >= position
     }
@@ -195,8 +196,9 @@ impl Touched {
 /// Mints and revokes tokens at issuers.
 #[async_trait]
 pub trait Minter: Send + Sync + 'static {
-    /// Waits until the issuer of a mint admits a request, without a time limit. The mint gets the
-    /// admission from its [deadline](crate::mint::MintDeadline::admission).
+    /// Waits until this replica's limits for the mint's issuer allow one more request, without a
+    /// time limit. The caller passes the returned [`Admission`] on to the mint, through its
+    /// [deadline](crate::mint::MintDeadline::admission).
     fn admit(&self, mint: DueMint<'_>) -> BoxFuture<'static, Admission>;
 
     /// Waits until this replica holds back requests to the issuer of a mint because earlier ones
@@ -255,7 +257,7 @@ pub trait Prober: Send + Sync + 'static {
     ) -> Result<Option<NewClient>, String>;
 }
 
-/// Where and for which logins a client is registered.
+/// The input for registering a new OAuth client at an issuer.
 #[derive(Debug)]
 pub struct Registration {
     /// The server whose metadata names the issuer.
@@ -301,8 +303,9 @@ pub trait Clock: Send + Sync + 'static {
     }
 }
 
-/// Answers a message that the gateway of another replica has sent outside of the log.
+/// Responds to a *share*: a message that the gateway of another replica sends directly, outside of
+/// the log, such as a report of a sandbox's API calls.
 pub type ShareHandler = Box<dyn Fn(&[u8]) -> Vec<u8> + Send + Sync>;
 
-/// The answer of each other replica to such a message; `None` if it gave none.
+/// The response of each other replica to a share; `None` if it gave none.
 pub type ShareAnswers = BTreeMap<ReplicaId, Option<Vec<u8>>>;

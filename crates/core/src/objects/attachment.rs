@@ -3,6 +3,9 @@
 //! An [`Attachment`] can rename the provider's variables, restrict the requests that get its
 //! tokens, and narrow a credential. The narrowed token is stored as a [derived
 //! credential](crate::derived).
+//!
+//! The credential that is narrowed is the *parent*. A narrowing consists of *keys* with values, as
+//! in `repositories=api`; these keys are unrelated to the key of a credential.
 
 use std::collections::BTreeMap;
 
@@ -26,11 +29,12 @@ pub const SHRINKS: &str =
 /// The remedy for [`SHRINKS`].
 pub const SHRINKS_REMEDY: &str = "use `--narrow by=token-exchange` if the issuer supports it, or `--access`, or a provider with a login of its own";
 
-/// The key of the requested scopes, separated by spaces.
+/// The narrowing key for the requested scopes, which are separated by spaces.
 pub const SCOPE: &str = "scope";
-/// The key of Google's Credential Access Boundary.
+/// The narrowing key for Google's Credential Access Boundary.
 pub const ACCESS_BOUNDARY: &str = "access_boundary";
-/// The key of the name of an AWS session. Evermint sets it to the name of the sandbox or client.
+/// The narrowing key for the name of an AWS session. Evermint sets it to the name of the sandbox or
+/// client.
 pub const SESSION_NAME: &str = "role_session_name";
 
 /// The terms on which a sandbox uses one provider. The default gives it all credentials under their
@@ -40,7 +44,7 @@ pub struct Attachment {
     /// The only credential that the sandbox gets, in place of all credentials of the provider.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub narrowed: Option<Narrowed>,
-    /// The names that variables of the provider have in the sandbox.
+    /// The renamed variables: from the name in the provider to the name in the sandbox.
     #[serde(default, skip_serializing_if = "encoding::is_default")]
     pub variables: BTreeMap<CredentialKey, CredentialKey>,
     /// The requests to which agents add the provider's tokens.
@@ -49,7 +53,8 @@ pub struct Attachment {
 }
 
 impl Attachment {
-    /// The name in the sandbox of a credential, an output or a variable of the provider.
+    /// The name under which the sandbox gets the provider's variable `name`. A derived credential
+    /// is served under the name of its parent.
     pub fn variable(&self, name: &CredentialKey) -> CredentialKey {
         let name = name.base();
         self.variables.get(&name).cloned().unwrap_or(name)
@@ -114,7 +119,8 @@ impl std::str::FromStr for NarrowBy {
 pub struct NarrowSpec {
     /// Some of the strategy's [`narrowing_keys`]; empty if nothing can be narrowed.
     pub keys: Vec<String>,
-    /// The ways that the issuer supports, the default first; empty for the grant alone.
+    /// The methods that the issuer supports, the default first. If empty, it supports only
+    /// [`NarrowBy::Grant`].
     pub by: Vec<NarrowBy>,
     /// What a narrowed refresh does to the refresh token; `None` if that is not known.
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
@@ -140,8 +146,8 @@ pub enum NarrowedGrant {
     Unchecked(Vec<String>),
     /// The grant has kept its scopes.
     Intact,
-    /// The issuer shrinks grants. This one has lost these scopes; none if it comes from a later
-    /// login.
+    /// The issuer is known to shrink grants, and this grant has lost the listed scopes. The list is
+    /// empty if the grant comes from a later login at the same issuer.
     Shrunk(Vec<String>),
 }
 

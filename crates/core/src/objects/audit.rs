@@ -72,8 +72,8 @@ pub struct Link {
 }
 
 /// The numbers of the last records in a saved state, from which a restored cluster continues the
-/// two chains. They are part of a record's object, so that clusters of any feature level can store
-/// them.
+/// two chains. They are written as text into the `object` of the restore's own record, because
+/// clusters of any feature level can store that field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Display)]
 #[display("security={security} routine={routine}")]
 pub struct RestorePoint {
@@ -131,7 +131,8 @@ pub struct AuditRecord {
     /// The part of the trail.
     #[serde(default, skip_serializing_if = "encoding::is_default")]
     pub trail: Trail,
-    /// Set for events that give access to tokens, or that give or take the name of a provider.
+    /// The providers and the user that the event concerns. Set for events that give access to
+    /// tokens, and for those by which a provider gets or loses its name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub involved: Option<Box<Involved>>,
 }

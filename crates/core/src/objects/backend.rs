@@ -1,7 +1,9 @@
-//! Backends: [clients](crate::client) that start their users' tasks, and read no token.
+//! Backends: [clients](crate::client) for an application's server. A backend creates sandboxes for
+//! the application's users and attaches providers to them, but cannot read a token itself.
 //!
-//! A backend's providers are stored apart from the bindings of a client that reads. No code that
-//! serves tokens looks at them, so none can mistake a backend for such a client.
+//! An ordinary client lists the providers that it may read in `ClientConfig::credentials`. A
+//! backend lists those that it may attach in a separate field. No code that serves tokens looks at
+//! that field, so none can mistake a backend for a client that reads.
 
 use serde::{Deserialize, Serialize};
 
@@ -15,7 +17,8 @@ use crate::state::State;
 /// What a backend may attach to its sandboxes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Backend {
-    /// Providers and connectors. It also manages the links and the connections of these connectors.
+    /// The providers and connectors that it may attach. It also manages the login links and the
+    /// connections of these connectors.
     pub providers: Vec<ProviderId>,
     /// If not empty, it may also attach the providers that have all of these labels.
     pub labels: Labels,
@@ -42,8 +45,9 @@ impl OAuthClient {
 impl State {
     /// Checks that the sandbox's backend, if it has one, may use `provider`.
     ///
-    /// This holds for editors too. A backend chooses the names of its sandboxes, so it could take
-    /// the name of one to which an editor's script is about to attach a provider.
+    /// The check applies even if an operator with the editor role attaches the provider. A backend
+    /// chooses the names of its sandboxes, so it could take the name of one to which an editor's
+    /// script is about to attach a provider.
     ///
     /// # Errors
     /// [`Refusal::NotAttachable`], or [`Refusal::NotFound`] if the backend was deleted.

@@ -186,7 +186,7 @@ pub fn matches(pattern: &str, value: &str) -> bool {
 }
 
 impl ClientSecret {
-    /// The digest of a secret that does not expire yet.
+    /// The stored form of `secret`, without an expiry.
     pub fn new(secret: &[u8]) -> Self {
         Self {
             digest: AuditDigest(sha256(secret)),
@@ -244,6 +244,8 @@ impl OAuthClient {
     /// see `selects`.
     pub fn may_read(&self, credential: &CredentialId) -> bool {
         let is_for = |binding: &ClientBinding| {
+            // A binding without a key covers all credentials of its provider, but not the narrowed
+            // tokens that were derived for other readers.
             let is_named = match (&binding.narrowed, &binding.key) {
                 (Some(Narrowed { key, .. }), _) | (None, Some(key)) => *key == credential.key,
                 (None, None) => !credential.key.is_derived(),

@@ -97,6 +97,8 @@ pub enum ChangeIssuer {
 }
 
 impl ClusterIssuer {
+    /// The index of the newest key that has begun to sign by `now`, or of the oldest key if none
+    /// has.
     fn signer_index(&self, now: UnixMs) -> usize {
         let has_begun = |key: &IssuerKey| key.signs_from.is_some_and(|from| from <= now);
         self.keys.iter().rposition(has_begun).unwrap_or(0)
@@ -112,7 +114,8 @@ impl ClusterIssuer {
         self.keys.get(self.signer_index(now) + 1)
     }
 
-    /// The keys that verifiers need at `now`.
+    /// The keys that verifiers need at `now`: the one that signed [`KEY_OVERLAP`] ago, and all
+    /// newer ones.
     pub fn published(&self, now: UnixMs) -> &[IssuerKey] {
         &self.keys[self.signer_index(now.minus(KEY_OVERLAP))..]
     }

@@ -13,6 +13,10 @@
 //! - `InDoubt`: the ticket expired or the response was lost, so the issuer may or may not have
 //!   replaced the refresh token.
 //!
+//! A *pushed* credential has a refresh but never mints: another system supplies its values. A
+//! *template* is the credential of a connector, which holds the OAuth app's configuration and never
+//! mints either. A *reader* is a sandbox or client that asks for a token.
+//!
 //! This module has the stored types and read-only queries. `apply/mint` changes the phase, and
 //! `docs/internals/mint-protocol.md` describes the protocol.
 
@@ -97,7 +101,8 @@ pub struct Value {
     pub generation: Generation,
     /// The log position of the commit, unique among the credential's values.
     pub position: Position,
-    /// Set once an API has refused this value, if it is a key.
+    /// Set once an API has refused this value, if the value is a [key](crate::refused_key) that
+    /// Evermint cannot mint.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub refusal: Option<Box<KeyRefusal>>,
 }
@@ -212,8 +217,8 @@ pub struct RefreshConfig {
     /// How that endpoint works.
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub revocation: RevocationRules,
-    /// The endpoints that come from a built-in or platform profile. Any other endpoint has to be
-    /// allowed in the replicas' configuration.
+    /// The endpoints that come from a built-in or platform profile, which replicas may always call.
+    /// Any other endpoint has to be allowed in the replicas' configuration.
     pub fixed_urls: BTreeSet<String>,
     /// The requested scopes.
     pub scopes: Vec<String>,
@@ -232,7 +237,8 @@ pub struct RefreshConfig {
     /// What a derived credential asks for in place of the scopes and the material of its parent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub narrowing: Option<Box<Narrowing>>,
-    /// Set if it has an [identity](Self::identity).
+    /// The provider in whose name it mints, if it uses an [identity](Self::identity) instead of a
+    /// stored key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub subject: Option<Box<crate::identity::IdentitySubject>>,
 }
@@ -573,7 +579,7 @@ impl Credential {
     /// or its trial if that is due first.
     pub fn next_mint(&self) -> Option<(&Refresh, UnixMs, Reason)> {
         let refresh = self.refresh.as_ref()?;
-        let own = match &self.phase {
+        let of_refresh = match &self.phase {
             _ if refresh.config.strategy.is_pushed() || self.is_template() => None,
             Phase::Ticketed(_) => return None,
             _ if refresh.health.is_final || refresh.is_unused => None,
@@ -581,11 +587,14 @@ impl Credential {
             Phase::Idle if self.waits_for_request() => None,
             Phase::Idle => Some((refresh.due_at, refresh.due_reason)),
         };
-        let own = own.map(|(at, reason)| (refresh, at, reason));
+        let of_refresh = of_refresh.map(|(at, reason)| (refresh, at, reason));
 
-        let tried = refresh.trial().map(|trial| &trial.refresh);
-        let tried = tried.map(|next| (next, next.due_at, Reason::First));
-        tried.into_iter().chain(own).min_by_key(|(_, at, _)| *at)
+        let of_trial = refresh.trial().map(|trial| &trial.refresh);
+        let of_trial = of_trial.map(|next| (next, next.due_at, Reason::First));
+        of_trial
+            .into_iter()
+            .chain(of_refresh)
+            .min_by_key(|(_, at, _)| *at)
     }
 
     /// When the next value is needed, which orders the mints that wait for an issuer. Usually, this
@@ -653,17 +662,21 @@ impl Credential {
             return Err(EarlyMintRefusal::InProgress);
         };
 
-        let floor = Duration::from_millis(refresh.config.timing.not_before_ms.unwrap_or(0));
+        let issuer_min_age =
+            Duration::from_millis(refresh.config.timing.not_before_ms.unwrap_or(0));
 
         // A value that is merely too short-lived must reach half of its lifetime first. A rejected
         // value is useless, so it need not wait.
         let min_age = match (early, value.expires_at) {
             (Early::ShortLived, Some(end)) => end.since(value.issued_at) / 2,
+            // A value without an expiry lasts long enough for every sandbox.
             (Early::ShortLived, None) => return Err(EarlyMintRefusal::Superseded),
             (Early::Rejected, _) => Duration::ZERO,
             (Early::Irreplaceable, _) => return refresh.check_refusal(now),
         };
-        let from = refresh.early_from.max(value.issued_at + floor.max(min_age));
+        let from = refresh
+            .early_from
+            .max(value.issued_at + issuer_min_age.max(min_age));
         if from <= now {
             Ok(())
         } else {

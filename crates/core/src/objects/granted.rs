@@ -1,4 +1,8 @@
 //! What is known about a user's grant: its scopes, its account, and whether APIs refuse its token.
+//!
+//! Evermint learns these facts from the login and from the issuer's responses. A user can grant
+//! fewer scopes than the login asked for, and `Refresh::missing_scopes` finds those that are
+//! lacking.
 
 use std::sync::{Arc, LazyLock};
 
@@ -37,7 +41,8 @@ pub struct Granted {
     /// The time of the first recent report that an API [refused the token](crate::refused_token).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub refused_at: Option<UnixMs>,
-    /// Recognizes other holders of the same token. Set from feature level 5 on.
+    /// Identifies the grant's token, to find other credentials that hold the same one. Set from
+    /// feature level 5 on.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub token: Option<GrantToken>,
 }
@@ -94,8 +99,9 @@ impl Scopes {
         self.0.split(' ')
     }
 
-    /// Whether `asked` is among them, in any spelling in which issuers answer.
-    pub fn covers(&self, asked: &str) -> bool {
+    /// Whether the grant has the scope `requested`, in any of the spellings that issuers use in
+    /// their responses.
+    pub fn covers(&self, requested: &str) -> bool {
         // Google answers `email` with `https://…/userinfo.email`, and Microsoft Entra adds or drops
         // the resource.
         let is_long_form = |long: &str, short: &str| {
@@ -105,12 +111,15 @@ impl Scopes {
                     .trim_start_matches("userinfo.")
                     .eq_ignore_ascii_case(short)
         };
-        NOT_PERMISSIONS.contains(&asked)
-            || asked.rsplit('/').next() == Some(".default")
-            || self.words().any(|own| {
-                own.eq_ignore_ascii_case(asked)
-                    || is_long_form(own, asked)
-                    || is_long_form(asked, own)
+
+        // Issuers need not list a scope that is no permission. That includes Entra's `.default`,
+        // which stands for whatever the app has been granted.
+        NOT_PERMISSIONS.contains(&requested)
+            || requested.rsplit('/').next() == Some(".default")
+            || self.words().any(|granted| {
+                granted.eq_ignore_ascii_case(requested)
+                    || is_long_form(granted, requested)
+                    || is_long_form(requested, granted)
             })
     }
 }
@@ -129,6 +138,7 @@ impl From<Scopes> for String {
 }
 
 impl Refresh {
+    /// The scopes of the grant. `None` during a login, until its code has been exchanged.
     fn known_scopes(&self) -> Option<&Scopes> {
         self.granted
             .as_ref()?
@@ -147,7 +157,7 @@ impl Refresh {
         Some(&self.granted.as_ref()?.account.as_ref()?.id)
     }
 
-    /// The scopes that its link has added to those of the connector.
+    /// The scopes that the user's login link has added to those of the connector.
     pub fn added_scopes(&self) -> impl Iterator<Item = &str> {
         self.granted
             .iter()
@@ -155,13 +165,14 @@ impl Refresh {
             .flat_map(Scopes::words)
     }
 
-    /// Those of `wanted` and of the link's own scopes that the grant is known to lack.
+    /// The scopes that the grant lacks, among `wanted` and the [added](Self::added_scopes) ones.
+    /// Empty if the grant's scopes are not known.
     pub fn missing_scopes(&self, wanted: &[String]) -> Vec<String> {
-        let asked = wanted.iter().map(String::as_str).chain(self.added_scopes());
-        let asked = asked
+        let requested = wanted.iter().map(String::as_str).chain(self.added_scopes());
+        let requested = requested
             .flat_map(|text| text.split(','))
             .filter(|scope| !scope.is_empty());
-        let missing = asked.filter(|scope| {
+        let missing = requested.filter(|scope| {
             self.known_scopes()
                 .is_some_and(|known| !known.covers(scope))
         });
@@ -173,12 +184,12 @@ impl Refresh {
 
     /// Stores what a mint has found out about the grant, and keeps the facts that it did not
     /// report.
-    pub(crate) fn learn_granted(&mut self, said: Option<&Granted>) {
-        if let Some(said) = said {
+    pub(crate) fn learn_granted(&mut self, reported: Option<&Granted>) {
+        if let Some(reported) = reported {
             let known = self.granted.get_or_insert_default();
-            known.scopes = said.scopes.clone().or(known.scopes.take());
-            known.token = said.token.or(known.token);
-            known.account = said.account.clone().or(known.account.take());
+            known.scopes = reported.scopes.clone().or(known.scopes.take());
+            known.token = reported.token.or(known.token);
+            known.account = reported.account.clone().or(known.account.take());
         }
     }
 }

@@ -1,5 +1,9 @@
 //! Keyless refreshes. Instead of a stored key, they present the identity of a replica's host or of
 //! the cluster itself (workload identity federation).
+//!
+//! A refresh selects its identity with the public material `identity`. The *host's* identity is the
+//! one that a cloud gives to a replica's machine. With the *cluster's* identity, the cluster signs
+//! a short-lived JWT, an *assertion*, which the issuer exchanges for a token.
 
 use derive_more::Display;
 use serde::{Deserialize, Serialize};
@@ -88,7 +92,8 @@ impl Identity {
         }
     }
 
-    /// Whether a refresh with this identity works without material that is required otherwise.
+    /// Whether a refresh with this identity may omit the material with this name, even if its
+    /// profile requires it.
     pub fn waives(self, material: &str) -> bool {
         REPLACED.contains(&material)
             || (self == Self::Host && ["role_arn", "client_id", "tenant_id"].contains(&material))
@@ -122,27 +127,31 @@ impl RefreshConfig {
             .filter(|_| self.identity() == Some(Identity::Cluster))
     }
 
-    /// Whether a request outside of a mint may use up what the next mint needs: a refresh token, or
-    /// the token in a file, whose `jti` an issuer may accept once
-    /// ([RFC 7523 §3](https://www.rfc-editor.org/rfc/rfc7523#section-3)). Google, AWS and Microsoft
-    /// Entra accept such tokens again.
+    /// Whether a test request to the issuer, which has no ticket, may use up what the next mint
+    /// needs: a refresh token, or the token in a file, whose `jti` an issuer may accept once.
+    ///
+    /// Google, AWS and Microsoft Entra accept such tokens again, but others need not
+    /// ([RFC 7523 §3](https://www.rfc-editor.org/rfc/rfc7523#section-3)).
     pub fn is_spent_by_a_check(&self) -> bool {
-        let has = |name: &str| self.material.contains_key(name);
-        let files = [
+        let has_material = |name: &str| self.material.contains_key(name);
+        let token_files = [
             "assertion_file",
             "client_assertion_file",
             "subject_token_file",
             "actor_token_file",
         ];
-        let is_reusable = has("tenant_id") || self.strategy == Strategy::GoogleExternalAccount;
-        self.strategy.consumes_material() || (files.into_iter().any(has) && !is_reusable)
+        let is_entra = has_material("tenant_id");
+        let is_reusable = is_entra || self.strategy == Strategy::GoogleExternalAccount;
+        self.strategy.consumes_material()
+            || (token_files.into_iter().any(has_material) && !is_reusable)
     }
 }
 
 /// The claim `aud` that an issuer expects by default. `target` is Google's pool provider, or else
 /// the token endpoint.
 pub fn default_audience(strategy: Strategy, target: &str) -> &str {
-    match (strategy, target.split('/').nth(2).unwrap_or_default()) {
+    let host = target.split('/').nth(2).unwrap_or_default();
+    match (strategy, host) {
         (Strategy::AwsStsWebIdentity, _) => "sts.amazonaws.com",
         (_, "login.microsoftonline.com") => ENTRA_AUDIENCE,
         (_, "login.microsoftonline.us") => "api://AzureADTokenExchangeUSGov",
@@ -156,13 +165,14 @@ pub fn default_audience(strategy: Strategy, target: &str) -> &str {
 }
 
 impl State {
-    /// The credentials of providers that have an identity, without derived ones.
+    /// The credentials that mint with `identity`, each with its refresh. Derived credentials are
+    /// left out.
     pub fn using(&self, identity: Identity) -> impl Iterator<Item = (&Credential, &Refresh)> {
-        let own = self
+        let credentials = self
             .plain_providers()
             .flat_map(|provider| self.credentials_of(provider));
-        let minted =
-            own.filter_map(|credential| Some((&**credential, credential.refresh.as_ref()?)));
+        let minted = credentials
+            .filter_map(|credential| Some((&**credential, credential.refresh.as_ref()?)));
         minted.filter(move |(_, refresh)| refresh.config.identity() == Some(identity))
     }
 }

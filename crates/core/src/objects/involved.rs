@@ -1,4 +1,5 @@
-//! Whose tokens an audit record is about.
+//! The part of an audit record that says whose tokens the event concerns: a workspace, its
+//! providers, and possibly the user of a connector. Operators filter the audit trail by these.
 
 use std::collections::BTreeMap;
 
@@ -27,7 +28,8 @@ pub struct Involved {
     /// The scheme, host and port of a route's own URL. Its path and query may hold a secret.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub destination: Option<String>,
-    /// When the tokens were read, if that was recorded late.
+    /// When the tokens were read, if the record could only be written later, for example because
+    /// the cluster had no leader.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub read_at: Option<CalendarMs>,
 }
@@ -93,7 +95,8 @@ fn selection_text(labels: &Labels) -> String {
 }
 
 impl Provider {
-    /// The object of a record about an operator's read of the credential `key`.
+    /// The text in the field `object` of the record about an operator's read of the credential
+    /// `key`.
     pub(crate) fn audited_token(&self, key: &CredentialKey) -> String {
         let token = format!("{}/{} {key}", self.workspace, self.name);
         match self.user() {

@@ -1,4 +1,9 @@
-//! The stored server of a key: the vendor, or a list of hosts.
+//! The stored *server* of each credential: the party that its values belong to, which decides the
+//! hosts that may receive them.
+//!
+//! A server is the *vendor*, a list of hosts, or both. The vendor stands for the endpoints that the
+//! provider's profile allows for every credential, such as `api.openai.com`. A list of hosts
+//! describes anything else, such as a model gateway.
 //!
 //! [`destinations`](crate::destinations) decides and reads these records.
 
@@ -10,10 +15,11 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use crate::id::CredentialKey;
 use crate::intern::Interner;
 
-/// The server to which the values of one credential belong. The default belongs nowhere.
+/// The server to which the values of one credential belong. With the default, they are valid at no
+/// host.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct KeyServer {
-    /// Whether they are valid at the endpoints that the profile has for every credential.
+    /// Whether the values are valid at the vendor's endpoints.
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub is_vendor: bool,
     /// The other hosts at which they are valid, in order.
@@ -31,7 +37,7 @@ pub struct ServerHost {
 }
 
 impl KeyServer {
-    /// Adds what `other` has.
+    /// Adds the vendor and the hosts of `other`.
     pub(crate) fn extend(&mut self, other: Self) {
         self.is_vendor |= other.is_vendor;
         self.hosts.extend(other.hosts);
@@ -51,21 +57,24 @@ type Entries = [(CredentialKey, KeyServer)];
 pub struct KeyServers(Option<Arc<Entries>>);
 
 impl KeyServers {
-    /// `None` for a connector, and for a credential that has not changed since feature level 9.
+    /// The stored server of the credential `key`. `None` for a connector, and for a credential that
+    /// no change has touched since the cluster reached feature level 9. Readers then infer the
+    /// server.
     pub fn get(&self, key: &CredentialKey) -> Option<&KeyServer> {
         self.iter()
-            .find_map(|(own, server)| (own == key).then_some(server))
+            .find_map(|(stored_key, server)| (stored_key == key).then_some(server))
     }
 
     /// These servers after `changes`.
     #[must_use]
     pub fn changed(&self, changes: ServerChanges) -> Self {
-        let mut all = ServerChanges::new();
+        let mut servers = ServerChanges::new();
         for (key, server) in self.iter() {
-            all.insert(key.clone(), Some(server.clone()));
+            servers.insert(key.clone(), Some(server.clone()));
         }
-        all.extend(changes);
-        all.into_iter()
+        servers.extend(changes);
+        servers
+            .into_iter()
             .filter_map(|(key, server)| Some((key, server?)))
             .collect()
     }

@@ -93,7 +93,8 @@ pub enum Place {
         /// The name of the secret.
         name: String,
     },
-    /// One item of the material to which a refresh [may return](Undo).
+    /// One item of the previous material, which is [restored](Undo) if the issuer refuses a change.
+    /// Only clusters below feature level 5 store it.
     UndoMaterial {
         /// The record that stores the material.
         credential: CredentialId,
@@ -278,7 +279,7 @@ fn sealed_in_changes<'a>(
         .pending()
         .into_iter()
         .flat_map(|pending| &pending.queue);
-    let untested =
+    let of_amendments =
         amendments
             .flat_map(|amendment| &amendment.material)
             .map(move |(name, sealed)| {
@@ -291,7 +292,7 @@ fn sealed_in_changes<'a>(
                 )
             });
 
-    let tried = test.trial().into_iter().flat_map(|trial| {
+    let of_trial = test.trial().into_iter().flat_map(|trial| {
         // The refresh of a trial has no changes of its own.
         let Trial {
             refresh,
@@ -301,7 +302,7 @@ fn sealed_in_changes<'a>(
         &refresh.material
     });
 
-    let former = legacy_undo.iter().flat_map(|undo| {
+    let of_undo = legacy_undo.iter().flat_map(|undo| {
         let Undo {
             material,
             asked: _,
@@ -313,19 +314,19 @@ fn sealed_in_changes<'a>(
         material
     });
 
-    let tried = tried.map(move |(name, sealed)| {
+    let of_trial = of_trial.map(move |(name, sealed)| {
         let (credential, name) = (id.clone(), name.clone());
         (Place::TrialMaterial { credential, name }, sealed)
     });
-    let former = former.map(move |(name, sealed)| {
+    let of_undo = of_undo.map(move |(name, sealed)| {
         let (credential, name) = (id.clone(), name.clone());
         (Place::UndoMaterial { credential, name }, sealed)
     });
 
     let waiting = waiting.iter().flat_map(move |waiting| waiting.sealed(id));
-    tried
-        .chain(untested)
-        .chain(former)
+    of_trial
+        .chain(of_amendments)
+        .chain(of_undo)
         .chain(waiting.map(move |(place, sealed)| {
             let (credential, place) = (id.clone(), Box::new(place));
             (Place::Waiting { credential, place }, sealed)

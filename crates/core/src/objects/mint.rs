@@ -3,6 +3,9 @@
 //! A credential's actor passes a `MintOrder` to the minter, and gets `Minted` or a `Failure` back.
 //! It encrypts the result as a `SealedMint` for its journal and the Raft log. Types with plaintext
 //! secrets are never stored or proposed.
+//!
+//! Before that, a due mint waits in the minter's queue for its issuer, until it gets an
+//! `Admission`. A *circuit breaker* holds the queue back while the issuer keeps failing.
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -28,7 +31,8 @@ pub struct DueMint<'a> {
     pub config: &'a RefreshConfig,
     /// Secret material by name.
     pub secrets: &'a BTreeMap<String, Secret>,
-    /// Selects its lane in the queue, and its circuit breakers.
+    /// The workspace and the OAuth app of the mint. Workspaces take turns in the queue, and both
+    /// decide which circuit breakers apply.
     pub requester: &'a Requester,
     /// Whether nobody waits for the token. Such mints use only the part of the issuer's limits that
     /// other mints leave.
@@ -92,7 +96,8 @@ pub trait MintDeadline: Send + Sync {
     fn confirm(&self) -> BoxFuture<'static, Result<(), TicketNotConfirmed>> {
         Box::pin(std::future::ready(Ok(())))
     }
-    /// The issuer's admission, if it was given before the ticket. Returned once.
+    /// Takes the [`Admission`] that the mint got before its ticket. `None` if it got none, and on
+    /// later calls.
     fn admission(&self) -> Option<Admission> {
         None
     }
@@ -164,10 +169,11 @@ pub struct SealedMint {
     /// Lifetimes of material in milliseconds from before the request was sent, as far as the issuer
     /// sent them.
     pub material_lifetimes_ms: BTreeMap<String, u64>,
-    /// The refresh token that `new_material` replaces. Set from feature level 3 on.
+    /// The fingerprint of the refresh token that `new_material` replaces. Set from feature level 3
+    /// on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub spent: Option<Fingerprint>,
-    /// The refresh token in `new_material`. Set from feature level 4 on.
+    /// The fingerprint of the refresh token in `new_material`. Set from feature level 4 on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unused: Option<Fingerprint>,
     /// [`Minted::excess`]; there are no outputs then.

@@ -7,6 +7,9 @@
 //! after [`RETRY_PERIOD`], the material is deleted, and only the result is kept for a while.
 //!
 //! A claim expires on the cluster clock, unlike a mint ticket, because revoking twice is harmless.
+//!
+//! An open revocation can be on *hold*: it makes no attempts, because it would also revoke a grant
+//! that is still in use. See [`Hold`].
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -86,7 +89,7 @@ pub struct Revocation {
     /// The user of a connection, until the grant is revoked.
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub user: Option<UserId>,
-    /// The command that made it due, if that is not the one of its id.
+    /// The position of the command that ended its [hold](Hold), if it had one.
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub resumed: Option<Position>,
     /// Whether a mint without a result may have replaced the refresh token that is revoked.
@@ -124,7 +127,7 @@ pub struct Work {
     pub tokens: Vec<Sealed>,
     /// The ticket of a mint that was running during the deletion. Its result is revoked, too.
     pub awaits: Option<TicketId>,
-    /// The time from which the tokens have expired, if that makes the revocation unnecessary.
+    /// The time at which the tokens expire, if revoking them is unnecessary from then on.
     pub needless_from: Option<UnixMs>,
     /// The time of the next attempt.
     pub due_at: UnixMs,
@@ -140,11 +143,12 @@ pub struct Work {
     /// not mint it.
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub lacks_token: bool,
-    /// Whether it began at feature level 4, which has [`RETRY_PERIOD`] and no limit of attempts.
+    /// Whether it is retried for [`RETRY_PERIOD`], without a limit of attempts. False if it began
+    /// below feature level 4, where [`TRIES_MAX`] and [`BOUND`] apply.
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     #[serde(rename = "is_lasting")]
     pub retries_for_days: bool,
-    /// With `is_deferred`, the stored form of [`Self::hold`].
+    /// Whether it is on hold, for either reason. Read it through [`Self::hold`].
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub(crate) is_held: bool,
     /// The connector of a user's grant. While the connector exists, its current client secrets are
@@ -161,7 +165,7 @@ pub struct Work {
     /// grant.
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub token: Option<Fingerprint>,
-    /// See `is_held`.
+    /// Whether the reason of the hold is [`Hold::SharedAccount`].
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub(crate) is_deferred: bool,
     /// The secrets of an amendment that was still pending. They are tried if the issuer refuses the
@@ -297,7 +301,9 @@ impl Work {
             };
     }
 
-    /// The time of the next claim. A claim beyond the limits ends the revocation.
+    /// When a replica may claim the next attempt: when that is due, or when the current claim
+    /// expires. Never while the revocation is on hold. A claim after [`is_over`](Self::is_over)
+    /// ends the revocation.
     pub fn next_at(&self) -> UnixMs {
         if self.hold().is_some() {
             return UnixMs(u64::MAX);
@@ -305,7 +311,7 @@ impl Work {
         self.claim.as_ref().map_or(self.due_at, |c| c.ends_at)
     }
 
-    /// Whether the limits are reached at `now`.
+    /// Whether the revocation has run out of attempts or time at `now`.
     pub fn is_over(&self, now: UnixMs) -> bool {
         (self.tries >= TRIES_MAX && !self.retries_for_days) || self.until <= now
     }

@@ -590,8 +590,8 @@ impl State {
     /// Adds a stored credential, and rebuilds its entries in the indexes.
     fn load_credential(&mut self, id: &CredentialId, credential: Credential) {
         self.tickets.update(&credential);
-        let was = self.credentials.get(id).map(Arc::as_ref);
-        self.spent.update(was, Some(&credential));
+        let previous = self.credentials.get(id).map(Arc::as_ref);
+        self.spent.update(previous, Some(&credential));
         self.credentials.insert(id.clone(), Arc::new(credential));
     }
 

@@ -62,6 +62,8 @@ impl Webhooks {
     pub fn due(&self, id: WebhookId, now: UnixMs) -> impl Iterator<Item = (u64, &Arc<Event>)> {
         let deliveries = self.all.get(&id).map(|webhook| &webhook.deliveries);
         let is_open = deliveries.is_some_and(|d| !d.is_gone && d.paused_until <= now);
+
+        // One pass for the first attempts, and one for the retries. None while deliveries pause.
         let rounds = [false, true].into_iter().filter(move |_| is_open);
         rounds.flat_map(move |is_retry| {
             self.waiting(id)
@@ -95,7 +97,8 @@ pub struct Webhook {
     pub former_key: Option<(Sealed, UnixMs)>,
     /// When it was created.
     pub created_at: CalendarMs,
-    /// Every credential that [`expires_soon`] as of this time has been announced.
+    /// When the credentials that are about to expire were last announced. The webhook has had an
+    /// event for every credential for which [`expires_soon`] was true at that time.
     pub announced_at: UnixMs,
     /// The state of its deliveries.
     pub deliveries: Deliveries,
@@ -232,57 +235,64 @@ impl EventType {
         }
     }
 
-    /// Whether the change of a credential from `was` to `is` causes an event of this type. `None`
-    /// means that the credential does not exist.
+    /// Whether the change of a credential from `before` to `after` causes an event of this type.
+    /// `None` means that the credential does not exist.
     ///
     /// `announced_at` is the webhook's [`Webhook::announced_at`]. `has_recovery` tells whether the
     /// cluster's feature level has the events that cancel earlier ones.
     pub(crate) fn happens(
         self,
-        was: Option<&Credential>,
-        is: Option<&Credential>,
+        before: Option<&Credential>,
+        after: Option<&Credential>,
         announced_at: UnixMs,
         has_recovery: bool,
     ) -> bool {
-        let begins =
-            |holds: &dyn Fn(&Credential) -> bool| is.is_some_and(holds) && !was.is_some_and(holds);
+        // Whether a condition holds after the change, and did not hold before it.
+        let begins = |holds: &dyn Fn(&Credential) -> bool| {
+            after.is_some_and(holds) && !before.is_some_and(holds)
+        };
 
-        // A restore is not applied through the log by other replicas, so its events need not depend
-        // on the feature level.
-        let is_exact = has_recovery || begins(&is_restored);
+        // `Credential::trouble` reports a refresh that a restore has stopped as failing. Below the
+        // feature level of `has_recovery`, the two arms further down apply instead, so that all
+        // replicas store the same events. A restore is exempt, because other replicas do not apply
+        // it through the log.
+        let uses_trouble = has_recovery || begins(&is_restored);
         match self {
-            Self::NeedsReauthorization | Self::Failing if is_exact => {
+            Self::NeedsReauthorization | Self::Failing if uses_trouble => {
                 begins(&|c| c.trouble() == Some(self))
             }
             Self::Recovered | Self::Extended if !has_recovery => false,
             Self::Recovered => {
-                was.is_some_and(awaits_recovery)
-                    && is.is_some_and(|is| is.refresh.is_some() && !awaits_recovery(is))
-                    && !Self::Connected.happens(was, is, announced_at, has_recovery)
+                before.is_some_and(awaits_recovery)
+                    && after.is_some_and(|after| after.refresh.is_some() && !awaits_recovery(after))
+                    && !Self::Connected.happens(before, after, announced_at, has_recovery)
             }
             Self::Extended => {
-                was.is_some_and(|was| ends_soon(was, announced_at))
-                    && is.is_some_and(|is| {
-                        !ends_soon(is, announced_at) && !needs_reauthorization(is)
+                before.is_some_and(|before| ends_soon(before, announced_at))
+                    && after.is_some_and(|after| {
+                        !ends_soon(after, announced_at) && !needs_reauthorization(after)
                     })
             }
             // An idle connection has no token, so only its logins count.
-            Self::Connected if is.is_some_and(Credential::is_connection) => is
-                .zip(was)
-                .is_some_and(|(is, was)| is.has_logged_in_since(was)),
+            Self::Connected if after.is_some_and(Credential::is_connection) => after
+                .zip(before)
+                .is_some_and(|(after, before)| after.has_logged_in_since(before)),
+            // The first token of a configuration. Another epoch means that a new configuration has
+            // replaced a working one and minted in the same command.
             Self::Connected => {
                 let epoch = |c: Option<&Credential>| c?.refresh.as_ref().map(|r| r.epoch);
-                begins(&is_connected) || is.is_some_and(is_connected) && epoch(was) != epoch(is)
+                begins(&is_connected)
+                    || after.is_some_and(is_connected) && epoch(before) != epoch(after)
             }
             Self::NeedsReauthorization => begins(&needs_reauthorization),
             Self::EndsSoon => begins(&|credential| ends_soon(credential, announced_at)),
             Self::Failing => begins(&is_failing),
             Self::Refused => begins(&|credential| credential.key_refusal().is_some()),
             Self::RefusalEnded => {
-                was.is_some_and(|was| was.key_refusal().is_some())
-                    && is.is_some_and(|is| is.key_refusal().is_none())
+                before.is_some_and(|before| before.key_refusal().is_some())
+                    && after.is_some_and(|after| after.key_refusal().is_none())
             }
-            Self::Deleted => was.is_some() && is.is_none(),
+            Self::Deleted => before.is_some() && after.is_none(),
         }
     }
 }
@@ -311,18 +321,20 @@ impl Credential {
         needs_reauthorization(self).then_some(EventType::NeedsReauthorization)
     }
 
-    /// Carries over from `was`, the previous version of this credential, that it had a problem,
-    /// until a mint succeeds. A rotation or a new configuration clears the status, but is no proof
-    /// of a recovery.
-    pub(crate) fn inherit_trouble(&mut self, was: &Self) {
-        let Some((refresh, old)) = self.refresh.as_mut().zip(was.refresh.as_ref()) else {
+    /// Sets `awaits_recovery` if `previous`, the previous version of this credential, had a problem
+    /// and no mint has succeeded since. A rotation or a new configuration clears the status, but is
+    /// no proof of a recovery.
+    pub(crate) fn inherit_trouble(&mut self, previous: &Self) {
+        let Some((refresh, old)) = self.refresh.as_mut().zip(previous.refresh.as_ref()) else {
             return;
         };
+
+        // A refresh that a restore had stopped counts as recovered as soon as it is resumed.
         let is_resumed = old.is_restored()
             && old.epoch == refresh.epoch
             && refresh.health.verdict == Verdict::Pending;
         refresh.awaits_recovery =
-            awaits_recovery(was) && refresh.health.verdict != Verdict::Fresh && !is_resumed;
+            awaits_recovery(previous) && refresh.health.verdict != Verdict::Fresh && !is_resumed;
     }
 }
 

@@ -59,7 +59,7 @@ impl RefreshSpec {
     /// This specification with the fields of a variant, and without variants.
     #[must_use]
     pub fn with_variant(&self, variant: &Variant) -> Self {
-        fn replace<T: Clone + Default + PartialEq>(field: &mut T, other: &T) {
+        fn replace_if_set<T: Clone + Default + PartialEq>(field: &mut T, other: &T) {
             if *other != T::default() {
                 field.clone_from(other);
             }
@@ -69,17 +69,17 @@ impl RefreshSpec {
         if !variant.token_url.is_empty() {
             spec.token_url = TokenUrl::Template(variant.token_url.clone());
         }
-        replace(&mut spec.revoke_url, &variant.revoke_url);
-        replace(
+        replace_if_set(&mut spec.revoke_url, &variant.revoke_url);
+        replace_if_set(
             &mut spec.authorization_endpoint,
             &variant.authorization_endpoint,
         );
-        replace(
+        replace_if_set(
             &mut spec.device_authorization_endpoint,
             &variant.device_authorization_endpoint,
         );
-        replace(&mut spec.scopes, &variant.scopes);
-        replace(
+        replace_if_set(&mut spec.scopes, &variant.scopes);
+        replace_if_set(
             &mut spec.authorization_scopes,
             &variant.authorization_scopes,
         );
@@ -97,12 +97,13 @@ impl RefreshSpec {
         // A condition names either an item of public material or a setting. The material takes
         // precedence.
         let holds = |(name, wanted): (&String, &Vec<String>)| {
-            let known = self.material.iter().find(|m| m.name == *name);
-            let key = profile.config.iter().find(|key| key.name == *name);
-            let default = known.and_then(|m| m.default.as_deref());
-            let default = default.or_else(|| key?.default.as_deref());
-            let value = known.and_then(|_| material.get(name)).map(String::as_str);
-            let value = value.or_else(|| key?.value(settings)).or(default);
+            let item = self.material.iter().find(|m| m.name == *name);
+            let setting = profile.config.iter().find(|key| key.name == *name);
+
+            let default = item.and_then(|m| m.default.as_deref());
+            let default = default.or_else(|| setting?.default.as_deref());
+            let value = item.and_then(|_| material.get(name)).map(String::as_str);
+            let value = value.or_else(|| setting?.value(settings)).or(default);
             wanted.iter().any(|wanted| match wanted.as_str() {
                 ANY_GIVEN => value != default,
                 wanted => value.is_some_and(|value| super::matches(wanted, value)),

@@ -71,6 +71,7 @@ impl Binding {
 
     /// Whether every request that matches `other` certainly matches this binding too.
     pub fn covers(&self, other: &Self) -> bool {
+        // An empty path, `**` and `/**` match all paths.
         let has_path = match self.path.strip_suffix("**") {
             Some("" | "/") => true,
             Some(prefix) => other.path.starts_with(prefix),
@@ -93,6 +94,7 @@ impl fmt::Display for Binding {
     }
 }
 
+/// Whether the labels of a host match those of a pattern.
 fn labels_match(pattern: &[&str], host: &[&str]) -> bool {
     match (pattern, host) {
         ([], []) => true,
@@ -151,6 +153,7 @@ impl Profile {
             return Vec::new();
         }
 
+        // Leave out the endpoints whose whole host is a setting, such as `{GITHUB_HOST}`.
         let entered = self.config.iter().filter(|key| key.format == Format::Host);
         let entered = Vec::from_iter(entered.map(|key| format!("{{{}}}", key.name)));
         self.bindings_without(config, &Vec::from_iter(entered.iter().map(String::as_str)))

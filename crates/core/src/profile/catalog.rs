@@ -115,8 +115,8 @@ impl Catalog {
         }
     }
 
-    /// The `servers` of a profile. One that has none inherits those of the built-in profile that it
-    /// hides, because copies from earlier releases lack them.
+    /// The `servers` of a profile. An imported profile that has none inherits those of the built-in
+    /// profile with the same id, because it may be a copy from a release that had no such rules.
     pub(crate) fn server_rules<'a>(&'a self, profile: &'a Profile) -> &'a [ServerRule] {
         match self.builtin_named(&profile.id) {
             Some(built_in) if profile.servers.is_empty() => &built_in.servers,
@@ -169,7 +169,8 @@ impl Catalog {
         }
     }
 
-    /// The profiles of `workspace`, sorted by id. A profile is followed by those that it hides.
+    /// The profiles that `workspace` can use, sorted by id; with `None`, only the platform and
+    /// built-in ones. Among profiles with the same id, the one that takes precedence is first.
     pub fn list(&self, state: &State, workspace: Option<&Workspace>) -> Vec<CatalogEntry> {
         let own = workspace.cloned().map(Scope::Workspace);
         let scopes = own.into_iter().chain([Scope::Platform]);

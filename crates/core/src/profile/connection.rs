@@ -2,6 +2,10 @@
 //!
 //! The issuer sends these values, and they can end up in URLs that receive tokens. So each one is
 //! checked against the format and the hosts that the profile allows.
+//!
+//! A profile declares each one as a `ConnectionValue`. A `WantedValue` adds the format and the
+//! current value of its setting, so that the mint that finishes a login can check it without the
+//! profile.
 
 use std::collections::BTreeMap;
 
@@ -102,11 +106,14 @@ pub struct WantedValue {
     /// The name under which the provider has the setting, which may be an alias.
     pub name: String,
     format: Format,
+    /// The value of the setting before the login.
     current: Option<String>,
 }
 
 impl WantedValue {
-    /// As [`Profile::connection_setting`].
+    /// Validates the values that the issuer has sent, and returns the new value of the setting: the
+    /// first of them. Returns `None` if the setting stays as it is, because nothing was found or
+    /// the current value is among them.
     ///
     /// # Errors
     /// If the value is outside the profile's bounds. The text does not contain the value.
@@ -114,6 +121,8 @@ impl WantedValue {
         let Some(first) = found.first() else {
             return Ok(None);
         };
+
+        // If a user has several accounts, a new login keeps the one that is already selected.
         let mut accepted = found
             .iter()
             .flat_map(|v| self.value.accept(v, &self.format));
@@ -168,6 +177,8 @@ fn is_within(pattern: &str, host: &str) -> bool {
     let below = pattern.strip_prefix("**.");
     let mut labels = host.rsplit('.');
     let mut wanted = below.unwrap_or(&pattern).rsplit('.');
+
+    // Compare from the right. Labels of the host must be left over exactly if there is a `**.`.
     wanted.all(|wanted| labels.next().is_some_and(|label| fits(wanted, label)))
         && labels.next().is_some() == below.is_some()
 }

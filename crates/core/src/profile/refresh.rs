@@ -4,6 +4,11 @@
 //! The gateway calls `Profile::plan` whenever a refresh is configured or changed. The plan's
 //! `RefreshConfig` is what the cluster stores, so a later change of the profile cannot redirect the
 //! refresh's secrets.
+//!
+//! A profile gives its endpoints as *templates*, such as `https://{subdomain}.example.com/token`,
+//! whose placeholders are filled from public material and settings. An endpoint is *fixed* if the
+//! profile alone decides its host. Replicas call any other endpoint only if their configuration
+//! allows it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -156,8 +161,12 @@ impl RefreshSpec {
         };
         let variants = self.behavior.variants.iter().map(|v| &v.token_url);
         let mut templates = std::iter::once(template).chain(variants);
+
+        // Prefer a template that matches the whole URL. Otherwise, read as much of the URL as
+        // matches the default template.
         let read = templates.find_map(|template| template::read_whole(template, token_url));
         let read = read.or_else(|| Some(template::read(template, token_url)?.values));
+
         let is_material = |name: &String| self.material.iter().any(|m| m.name == *name);
         let values = read.into_iter().flatten();
         values.filter(|(name, _)| is_material(name)).collect()
@@ -247,7 +256,7 @@ impl Profile {
         let mut material = request.material;
         let identity = Identity::from_material(&material);
         let is_waived = |name: &str| identity.is_some_and(|identity| identity.waives(name));
-        let is_public = spec.material.iter().any(|m| {
+        let is_public_client = spec.material.iter().any(|m| {
             m.name == "client_secret" && !m.required && !request.secrets.contains_key(&m.name)
         });
         for known in &spec.material {
@@ -256,7 +265,7 @@ impl Profile {
 
             // Skip material that does not apply. A public client has no secret to send, and a
             // keyless provider's identity replaces some of the material.
-            if (is_public && sends_secret)
+            if (is_public_client && sends_secret)
                 || (identity.is_some() && identity::REPLACED.contains(&known.name.as_str()))
             {
                 continue;
@@ -300,6 +309,7 @@ impl Profile {
                     "comes from the profile {}; leave it out, use the type generic-oauth2, or import a profile of your own",
                     self.id
                 )),
+                // The identity makes this material optional, so its absence is no error.
                 Err(template::TemplateError::Missing(name)) if is_waived(&name) => {
                     Ok(String::new())
                 }
@@ -339,13 +349,14 @@ impl Profile {
             },
         };
 
+        // A login page that cannot be filled stays empty, and matters only if somebody logs in.
         let page = |template: &str| template::fill(template, value).unwrap_or_default();
         let login = LoginSpec {
             authorization_endpoint: page(&spec.authorization_endpoint),
             device_authorization_endpoint: page(&spec.device_authorization_endpoint),
             scopes: match (request.scopes.as_slice(), &spec.authorization_scopes) {
-                ([], own) if own.is_empty() => spec.scopes.clone(),
-                ([], own) => own.clone(),
+                ([], for_login) if for_login.is_empty() => spec.scopes.clone(),
+                ([], for_login) => for_login.clone(),
                 (given, _) => given.to_vec(),
             },
             rules: fill_login_rules(&spec.login, page, |name| Some(value(name)?.0.to_owned())),
@@ -375,7 +386,8 @@ impl Profile {
         }
 
         // With a target audience, the issuer returns an ID token, which has no scopes.
-        let is_scoped = !request.scopes.is_empty() || material.contains_key("target_audience");
+        let skips_default_scopes =
+            !request.scopes.is_empty() || material.contains_key("target_audience");
         let outputs = if request.outputs.is_empty() {
             self.output_keys(spec)
         } else {
@@ -396,7 +408,7 @@ impl Profile {
                     spec.behavior.revocation
                 },
                 fixed_urls,
-                scopes: if is_scoped {
+                scopes: if skips_default_scopes {
                     request.scopes
                 } else {
                     spec.scopes.clone()

@@ -54,6 +54,9 @@ pub(super) fn fits(pattern: &str, text: &str) -> bool {
         return pattern == text;
     };
     let (middle, last) = rest.rsplit_once('*').unwrap_or(("", rest));
+
+    // The text has to begin with `first` and end with `last`. The parts of `middle` have to appear
+    // between them, in order.
     let inner = text.strip_prefix(first).and_then(|t| t.strip_suffix(last));
     let found = inner.and_then(|inner| {
         let mut parts = middle.split('*');

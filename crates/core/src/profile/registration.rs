@@ -1,5 +1,11 @@
-//! Interprets the values that an operator enters for a new provider: finds the material of a mint,
-//! and splits base URLs into settings.
+//! Interprets the values that an operator enters for a new provider.
+//!
+//! An operator only passes names with values, such as `--credential client_secret=@FILE`. A profile
+//! can have several ways to mint, each described by a *specification* (`RefreshSpec`).
+//! `minted_from` and `minted_with` choose the one that the entered names suggest.
+//!
+//! `unfold_base_url` splits a pasted base URL into settings. For example,
+//! `https://us-east1-aiplatform.googleapis.com/v1/projects/p` gives a region and a project.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,7 +30,8 @@ pub struct EnteredValues<'a> {
 
 impl Profile {
     /// Chooses how to mint the credential `key` with an identity instead of a stored key. Prefers
-    /// the specification that knows most of the `given` names, and among equal ones a federation.
+    /// the specification that knows most of the `given` names. Among equal ones, the generic client
+    /// credentials grant comes last.
     pub fn minted_with(
         &self,
         identity: Identity,
@@ -40,10 +47,9 @@ impl Profile {
                 let unknown = given
                     .iter()
                     .filter(|name| !spec.material.iter().any(|m| m.is_called(name)));
-                (
-                    unknown.count(),
-                    spec.strategy == Strategy::OAuth2ClientCredentials && !spec.is_of_entra(),
-                )
+                let is_generic_client =
+                    spec.strategy == Strategy::OAuth2ClientCredentials && !spec.is_of_entra();
+                (unknown.count(), is_generic_client)
             })
     }
 
@@ -89,17 +95,21 @@ impl Profile {
             names.any(|name| m.is_called(name)) || self.has_default(m)
         });
 
-        // A mint is wanted if there is a secret that cannot be served as it is, or a setting that
-        // only a mint needs.
-        let has_secret = credentials.iter().any(|name| !is_served(name));
-        let has_hint = settings
+        // A mint is wanted if there is a secret that cannot be served as it is, such as a private
+        // key, or a setting that only a mint needs, such as the ARN of a role.
+        let has_mint_secret = credentials.iter().any(|name| !is_served(name));
+        let has_mint_setting = settings
             .iter()
             .any(|name| !self.config.iter().any(|key| key.is_called(name)));
-        let takes_some = !credentials.is_empty() || given.credentials.is_empty();
 
-        // No later command adds a secret to a federation, so missing material is an error now.
+        // A setting does not select a specification that has no use for any of the entered secrets.
+        let fits_secrets = !credentials.is_empty() || given.credentials.is_empty();
+
+        // A setting normally counts only if the material is complete. A federation has no secret
+        // that could be added later, so it is selected anyway, and its missing material is
+        // reported.
         let is_federation = spec.material.iter().all(|m| !m.secret);
-        if has_secret || (has_hint && (is_complete || is_federation) && takes_some) {
+        if has_mint_secret || (has_mint_setting && (is_complete || is_federation) && fits_secrets) {
             (credentials.len() + settings.len(), is_complete)
         } else {
             (0, false)
@@ -135,7 +145,8 @@ impl Profile {
                 continue;
             };
             let url = url.trim().trim_end_matches(['.', '…', '/']);
-            let (name, Some((found, is_whole))) = (name.clone(), self.read_base_url(url)) else {
+            let name = name.clone();
+            let Some((found, is_whole)) = self.read_base_url(url) else {
                 continue;
             };
 
@@ -145,6 +156,8 @@ impl Profile {
             } else {
                 settings.insert(name, url.to_owned())
             };
+
+            // A setting that the operator has given, under any of its names, takes precedence.
             for (found, value) in found {
                 let known = self.config.iter().find(|key| key.name == found);
                 if !known.is_some_and(|key| settings.keys().any(|name| key.is_called(name))) {
@@ -157,7 +170,9 @@ impl Profile {
     /// The settings in a base URL, and whether they describe it completely. `None` if it matches no
     /// API of the profile.
     fn read_base_url(&self, url: &str) -> Option<(BTreeMap<String, String>, bool)> {
-        // A URL states its settings, so the APIs that replace a default do not apply.
+        // The condition `[""]` selects an API for providers that leave a setting at its default, as
+        // Vertex AI does for Claude without a region. A URL states its settings, so such an API
+        // does not apply.
         let replaces_default = |api: &&Api| {
             let mut keys = self.config.iter();
             keys.any(|key| {
@@ -168,25 +183,29 @@ impl Profile {
                         .is_some_and(|values| values == &[""])
             })
         };
-        // A URL that selects its API says more than the settings in it.
+        // An API can also have a condition on the base URL itself, as those of Bedrock do. Settings
+        // cannot replace a URL that selects its API in this way.
         let is_selected = |api: &Api| {
             api.base_url_from
                 .iter()
                 .any(|name| api.when.contains_key(name))
         };
 
+        // Of the remaining APIs, take the one whose template matches most segments of the URL.
         let apis = self
             .inference
             .iter()
             .filter(|api| !replaces_default(api) && !is_selected(api));
-        let read = apis.filter_map(|api| Some((api, template::read(&api.base_url, url)?)));
-        let read: Vec<(&Api, TemplateMatch)> = read.collect();
-        let (api, best) = read.iter().max_by_key(|(_, reading)| reading.agreed)?;
+        let matching = apis.filter_map(|api| Some((api, template::read(&api.base_url, url)?)));
+        let matching: Vec<(&Api, TemplateMatch)> = matching.collect();
+        let (api, best) = matching.iter().max_by_key(|(_, reading)| reading.agreed)?;
 
         let mut settings = best.values.clone();
-        // Conditions that all matching APIs have in common, such as the region `global`.
+
+        // A condition that all matching APIs have in common gives a setting too. The region
+        // `global`, for example, does not appear in its host.
         for (name, values) in &api.when {
-            let is_common = read
+            let is_common = matching
                 .iter()
                 .all(|(api, _)| api.when.get(name) == Some(values));
             if let (true, [value]) = (is_common, values.as_slice()) {
@@ -205,6 +224,9 @@ impl Profile {
                 == (&api.models, &api.when, &api.protocols)
         };
         let is_first = self.inference.iter().find(is_like) == Some(api);
+
+        // The settings describe the whole URL if all of its segments match. If the model is part of
+        // the path, the URL may also go on with a model and a call.
         let is_whole = is_first && (best.left == 0 || (api.model_in_path && best.is_filled));
         (!settings.is_empty() && settings.iter().all(fits)).then_some((settings, is_whole))
     }

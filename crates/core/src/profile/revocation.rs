@@ -19,15 +19,15 @@ pub struct RevocationRules {
     pub reach: Option<Reach>,
 }
 
-/// The forms of requests beside that of RFC 7009.
+/// The forms of revocation requests that differ from RFC 7009.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, Display)]
 #[strum(serialize_all = "kebab-case")]
 pub enum RequestFormat {
     /// `{"token": …}`, with the client's authentication.
     Json,
-    /// A `POST` that the token authorizes.
+    /// A `POST` with the token in the header `Authorization`.
     Bearer,
-    /// A `DELETE` that the token authorizes.
+    /// A `DELETE` with the token in the header `Authorization`.
     BearerDelete,
     /// `DELETE URL/CLIENT_ID/grant`.
     Github,
@@ -73,7 +73,8 @@ pub enum Reach {
 }
 
 impl RefreshConfig {
-    /// Takes the revocation endpoint of `other`.
+    /// Copies the revocation endpoint of `other` with its rules. If that endpoint is among the
+    /// `fixed_urls` there, it is here too.
     pub fn revoke_as(&mut self, other: &Self) {
         self.revoke_url.clone_from(&other.revoke_url);
         self.revocation = other.revocation;

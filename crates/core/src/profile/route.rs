@@ -138,7 +138,7 @@ impl Profile {
 
         let auth = match &api.auth {
             Auth::Unspecified => self.auth_of_calls(key),
-            said => said.clone(),
+            of_api => of_api.clone(),
         };
         Ok(Upstream {
             protocols: api.protocols.clone(),
@@ -178,13 +178,17 @@ impl Profile {
             .iter()
             .filter(|c| c.auth != Auth::Unspecified);
         let carried: Vec<&CredentialKey> = carried.flat_map(|c| &c.env_vars).collect();
-        let mut has = provider.credentials.iter();
+
+        // Prefer the first of those that the provider has.
         let known = carried
             .iter()
             .find_map(|key| provider.credentials.iter().find(|k| k == key));
+
         // A key that the profile does not know is treated like its first credential, so it is no
         // error if `known` is `None`.
-        if known.is_some() || carried.is_empty() || has.any(|k| self.credential_for(k).is_none()) {
+        let mut stored = provider.credentials.iter();
+        if known.is_some() || carried.is_empty() || stored.any(|k| self.credential_for(k).is_none())
+        {
             return Ok(known);
         }
 
@@ -276,6 +280,7 @@ impl Profile {
             let (base_url, _) = self.at_given_url(api, config, &url.origin)?;
             Upstream::at(base_url, None)
         } else if has_own_path || pasted.family.is_none() {
+            // The URL is an ordinary base URL, or the API builds the paths of its calls itself.
             let (base_url, fallback) =
                 self.at_given_url(api, config, &format!("{}{}", url.origin, url.path))?;
             Upstream {
@@ -317,33 +322,37 @@ impl Profile {
         config: &BTreeMap<String, String>,
         given: &str,
     ) -> Result<(String, Option<String>), NoUpstream> {
-        // `own` is the API's path in the profile, and `path` is the one that the operator gave.
-        let (own, path) = (path_of(&api.base_url), path_of(given));
-        let origin = &given[..given.len() - path.len()];
+        // `own` is the API's path in the profile, such as `/anthropic/v1`.
+        let (own, given_path) = (path_of(&api.base_url), path_of(given));
+        let origin = &given[..given.len() - given_path.len()];
 
         // Whether the given path looks like that of an API. A template with placeholders is
         // compared only by its last segment.
-        let is_of = |api: &Api| {
-            let theirs = path_of(&api.base_url);
-            theirs.matches('/').count() > 1
-                && (path.ends_with(theirs)
-                    || (theirs.contains('{')
-                        && theirs.rsplit('/').next() == path.rsplit('/').next()))
+        let looks_like = |api: &Api| {
+            let api_path = path_of(&api.base_url);
+            api_path.matches('/').count() > 1
+                && (given_path.ends_with(api_path)
+                    || (api_path.contains('{')
+                        && api_path.rsplit('/').next() == given_path.rsplit('/').next()))
         };
 
-        let is_beginning = own
-            .strip_prefix(path)
+        let is_prefix = own
+            .strip_prefix(given_path)
             .is_some_and(|rest| rest.starts_with('/'));
         let is_at_vendor = self.is_at_vendor(api, origin);
+
+        // The URL is meant for another API if its path looks like that of one with other protocols.
+        // At the vendor, an API for certain models always needs its own path.
         let mut others = self
             .inference
             .iter()
             .filter(|other| other.protocols != api.protocols);
-        let is_of_other =
-            !is_of(api) && (others.any(is_of) || (is_at_vendor && !api.models.is_empty()));
+        let is_for_other_api = !looks_like(api)
+            && (others.any(looks_like) || (is_at_vendor && !api.models.is_empty()));
+
         // Azure shows the URL of a Foundry project without the path of an API.
-        if !is_of_other
-            && path
+        if !is_for_other_api
+            && given_path
                 .strip_prefix("/api/projects/")
                 .is_some_and(|name| !name.contains('/'))
             && is_at_vendor
@@ -354,34 +363,35 @@ impl Profile {
         // Keep the given URL if the profile's path has only one segment, such as `/v1`, which the
         // agent adds by itself. Also keep it if its path is neither a prefix of the profile's nor
         // that of another API.
-        if own.matches('/').count() < 2 || !(is_beginning || is_of_other) {
+        if own.matches('/').count() < 2 || !(is_prefix || is_for_other_api) {
             return Ok((given.to_owned(), None));
         }
 
         // Use the profile's path, but keep the given segments up to `locations/NAME`, which select
         // the project and the location.
-        let (own, path) = (
+        let (own, given_path) = (
             Vec::from_iter(own.split('/')),
-            Vec::from_iter(path.split('/')),
+            Vec::from_iter(given_path.split('/')),
         );
-        let named = |name| {
+        let index_of = |name| {
             own.iter()
-                .zip(&path)
+                .zip(&given_path)
                 .position(|(a, b)| *a == name && a == b)
         };
-        let kept = named("locations").map_or(1, |at| (at + 2).min(path.len()).min(own.len()));
-        let whole = origin.to_owned() + &[&path[..kept], &own[kept..]].concat().join("/");
+        let kept =
+            index_of("locations").map_or(1, |at| (at + 2).min(given_path.len()).min(own.len()));
+        let completed = origin.to_owned() + &[&given_path[..kept], &own[kept..]].concat().join("/");
 
         // A host of another vendor probably serves its compatible API at the given URL, so that URL
-        // is tried first.
-        let is_compatible = whole.contains('{') && !is_at_vendor;
-        let whole = template::fill(&whole, |name| self.config_value(config, name));
-        if api.model_in_path || is_of_other {
-            return Ok((whole?, None));
+        // is tried first. Otherwise the completed URL is first, and the given one is the fallback.
+        let is_compatible = completed.contains('{') && !is_at_vendor;
+        let completed = template::fill(&completed, |name| self.config_value(config, name));
+        if api.model_in_path || is_for_other_api {
+            return Ok((completed?, None));
         }
-        Ok(match whole {
-            Ok(whole) if is_compatible => (given.to_owned(), Some(whole)),
-            Ok(whole) => (whole, Some(given.to_owned())),
+        Ok(match completed {
+            Ok(completed) if is_compatible => (given.to_owned(), Some(completed)),
+            Ok(completed) => (completed, Some(given.to_owned())),
             Err(_) => (given.to_owned(), None),
         })
     }
@@ -389,11 +399,11 @@ impl Profile {
     /// Whether `origin` has the domain of `api`, in any of the vendor's clouds.
     fn is_at_vendor(&self, api: &Api, origin: &str) -> bool {
         let is_same = |url: &str| domain_of(url).eq(domain_of(origin));
-        let mut moved = self
+        let mut in_other_clouds = self
             .servers
             .iter()
             .filter_map(|rule| rule.move_url(&api.base_url));
-        is_same(&api.base_url) || moved.any(|url| is_same(&url))
+        is_same(&api.base_url) || in_other_clouds.any(|url| is_same(&url))
     }
 
     /// The base URL, the fallback and the query of `api`: from the first setting in `base_url_from`

@@ -2,6 +2,11 @@
 //!
 //! Most profiles have none, because a setting fills their host, as in `{SHOP}.example.com`. The
 //! rules are for profiles with default hosts or wildcards. A rule never adds an endpoint.
+//!
+//! For example, Azure OpenAI's endpoints have wildcards for all resources, but an API key belongs
+//! to one of them. A rule *captures* the resource's name from the operator's URL with
+//! `{name}.**.azure.{cloud}`, and replaces the wildcards with hosts such as
+//! `{name}.openai.azure.{cloud}`. `docs/reference/profiles.md` describes the syntax.
 
 use std::collections::BTreeMap;
 
@@ -23,15 +28,17 @@ pub struct ServerRule {
     /// Each of these values must match one of its patterns. A pattern is a host with an optional
     /// path, in which `{NAME}` captures the rest of a label. The empty one matches a missing value.
     pub when: BTreeMap<String, Vec<String>>,
-    /// The domains whose endpoints are removed. With `hosts`, only their wildcards are.
+    /// The domains whose endpoints do not get the credential. If `hosts` is set, only the endpoints
+    /// with a wildcard are affected.
     pub replaces: Vec<String>,
     /// The hosts that take the place of those wildcards, as templates with the captured labels.
     pub hosts: Vec<String>,
-    /// The domain to which routes lead if the profile's own base URL is in a replaced one.
+    /// If the profile's base URL is in one of the replaced domains, routes use this domain instead,
+    /// such as that of a national cloud.
     pub route_domain: String,
 }
 
-/// What is known about the server of one credential.
+/// The facts about one credential that the conditions of a rule can test.
 #[derive(Clone, Copy)]
 pub(crate) struct ServerFacts<'a> {
     pub(crate) profile: &'a Profile,
@@ -48,6 +55,7 @@ pub(crate) struct Server<'r> {
     hosts: Vec<String>,
 }
 
+/// The text that each `{NAME}` in a rule's patterns has matched, by name.
 type Captures<'r> = BTreeMap<&'r str, String>;
 
 impl ServerFacts<'_> {
@@ -56,11 +64,13 @@ impl ServerFacts<'_> {
         rules.iter().find_map(|rule| self.evaluate(rule))
     }
 
+    /// Applies one rule. `None` if one of its conditions does not hold.
     fn evaluate<'r>(&self, rule: &'r ServerRule) -> Option<Server<'r>> {
         if rule.keys_only && !self.is_api_key {
             return None;
         }
 
+        // Each condition needs a pattern that matches.
         let mut captures = Captures::new();
         for (name, patterns) in &rule.when {
             let value = self.value(name);
@@ -77,6 +87,8 @@ impl ServerFacts<'_> {
                 *host = host.replace(&format!("{{{name}}}"), label);
             }
         }
+
+        // This drops the hosts that still have a placeholder, because no pattern has captured it.
         hosts.retain(|host| template::is_host(host));
         if let Some(url) = self.url {
             hosts.push(url.host.clone());
@@ -84,7 +96,8 @@ impl ServerFacts<'_> {
         Some(Server { rule, hosts })
     }
 
-    /// The value that a condition tests, as a host and a path.
+    /// The value that the condition `name` tests; `None` if it is missing. Patterns have the form
+    /// of a host with a path, so every value is parsed as one, even the name of a strategy.
     fn value(&self, name: &str) -> Option<Binding> {
         let text = match name {
             "url" => return self.url.cloned(),
@@ -119,13 +132,15 @@ impl Server<'_> {
             } else if self.has_own_hosts() {
                 valid.extend(self.without_wildcard(endpoint));
             } else if self.rule.when.contains_key("url") && self.hosts.contains(&endpoint.host) {
-                // A rule that was chosen for an address does not take that address away.
+                // The operator has named this very host, such as `eu.openrouter.ai`. It stays,
+                // while the rest of its domain is removed.
                 valid.push(endpoint.clone());
             }
         }
         valid
     }
 
+    /// Replaces an endpoint that has a wildcard with those of the rule's hosts that it matches.
     fn without_wildcard(&self, endpoint: &Binding) -> Vec<Binding> {
         if !endpoint.host.contains('*') {
             return vec![endpoint.clone()];
@@ -194,6 +209,7 @@ fn capture<'r>(pattern: &'r str, value: Option<&Binding>) -> Option<Captures<'r>
     )
 }
 
+/// Like [`capture`], for the labels of a pattern and of a host.
 fn capture_labels<'r>(pattern: &[&'r str], host: &[&str]) -> Option<Captures<'r>> {
     match (pattern, host) {
         ([], []) => Some(Captures::new()),
@@ -204,6 +220,8 @@ fn capture_labels<'r>(pattern: &[&'r str], host: &[&str]) -> Option<Captures<'r>
         }
         ([wanted, rest @ ..], [label, tail @ ..]) => {
             let mut captures = capture_labels(rest, tail)?;
+
+            // A label such as `crm{region}` captures what follows its prefix. Any other is a glob.
             let Some((prefix, name)) = wanted
                 .strip_suffix('}')
                 .and_then(|text| text.split_once('{'))

@@ -129,8 +129,9 @@ pub struct TemplateMatch {
     pub is_filled: bool,
 }
 
-/// The reverse of [`fill`]: compares `url` with a template up to the first different segment.
-/// `None` if the hosts differ.
+/// The reverse of [`fill`]: reads the values of the placeholders from `url`. It compares the URL
+/// with the template segment by segment, and stops at the first one that differs. `None` if the
+/// schemes or the hosts differ.
 pub fn read(template: &str, url: &str) -> Option<TemplateMatch> {
     let (scheme, template) = template.split_once("://")?;
     let url = url.strip_prefix(scheme)?.strip_prefix("://")?;
@@ -176,8 +177,9 @@ pub fn read_whole(template: &str, url: &str) -> Option<BTreeMap<String, String>>
     Some(values)
 }
 
-/// Compares one segment. Returns the placeholder and its value, if it contains one. Segments with
-/// several placeholders do not match.
+/// Compares one segment. Returns `None` if it does not match, `Some(None)` if it is the same
+/// literal text, and otherwise the name and the value of its placeholder. Segments with several
+/// placeholders do not match.
 #[expect(
     clippy::option_option,
     reason = "no agreement is not the same as no placeholder"

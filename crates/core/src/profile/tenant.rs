@@ -70,7 +70,7 @@ impl Tenancy<'_> {
 impl Profile {
     /// Finds the open settings of a connector with these settings and this public material.
     pub fn tenancy(&self, spec: &RefreshSpec, settings: &Values, material: &Values) -> Tenancy<'_> {
-        let is_placed = |key: &ConfigKey, settings: &Values| {
+        let is_in_token_url = |key: &ConfigKey, settings: &Values| {
             let selected = spec.selected(self, settings, material);
             match &selected.token_url {
                 TokenUrl::Template(url) => url.contains(&format!("{{{}}}", key.name)),
@@ -88,7 +88,7 @@ impl Profile {
         });
         let open = open.map(|(n, key)| TenantSetting {
             key,
-            is_required: is_placed(key, settings),
+            is_required: is_in_token_url(key, settings),
             stand_in: format!("ffffffff-0000-0000-0000-{n:012}"),
         });
         let mut tenancy = Tenancy(open.collect());
@@ -103,7 +103,7 @@ impl Profile {
                 material: material.clone(),
                 ..RefreshRequest::default()
             };
-            is_placed(open.key, &settings) && {
+            is_in_token_url(open.key, &settings) && {
                 let config = self.plan(spec, &settings, request).config;
                 let hosts = self
                     .bindings(&settings)
@@ -117,10 +117,12 @@ impl Profile {
         tenancy
     }
 
-    /// Patterns of the endpoints that a connector with these settings has only after a user's login.
+    /// The endpoints whose host depends on a user's tenant, with wildcards in place of the values
+    /// that only the user's login will supply.
     pub(crate) fn tenant_bindings(&self, spec: &RefreshSpec, settings: &Values) -> Vec<Binding> {
         let mut bindings = Vec::new();
         for endpoint in &self.endpoints {
+            // The connector's own settings are enough for this endpoint.
             if template::fill(&endpoint.host, |name| self.config_value(settings, name)).is_ok() {
                 continue;
             }

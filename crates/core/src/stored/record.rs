@@ -32,7 +32,8 @@ pub enum Key {
     Provider(ProviderId),
     Credential(CredentialId),
     Route(Workspace, Name),
-    /// Kept after the last route was deleted, to remember the position of deletions.
+    /// The metadata of a workspace. It is kept after the last route was deleted, to remember the
+    /// position of that deletion.
     Workspace(Workspace),
     Sandbox(SandboxId),
     /// By sequence number.
@@ -51,7 +52,8 @@ pub enum Key {
     Webhook(WebhookId),
     /// By its number among those of the webhook.
     WebhookEvent(WebhookId, u64),
-    /// By the time until which they count.
+    /// The fingerprints of a deleted refresh's spent refresh tokens, by the time until which they
+    /// are remembered.
     RetiredTokens(UnixMs, CredentialId),
     /// The cluster's OpenID issuer.
     Issuer,

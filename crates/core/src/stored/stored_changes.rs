@@ -1,8 +1,9 @@
-//! The stored form of [`RefreshChanges`].
+//! The stored form of [`RefreshChanges`]: the changes of a refresh that a mint has yet to test, and
+//! the results of earlier tests. `crate::change` explains them.
 //!
-//! In memory, `RefreshChanges` uses an enum for the state of its test. On disk, it keeps the flat fields
-//! of earlier releases, so that replicas of different releases write the same bytes. serde converts
-//! between the two.
+//! In memory, `RefreshChanges` uses an enum for the state of its test. On disk, it keeps the flat
+//! fields of earlier releases, so that replicas of different releases write the same bytes. serde
+//! converts between the two.
 
 use serde::{Deserialize, Serialize};
 
@@ -29,8 +30,9 @@ pub(crate) struct StoredChanges {
     amended: Option<(Position, UnixMs)>,
 }
 
-/// Below feature level 5, a changed request is stored in place. The refresh returns to this state
-/// if the issuer refuses it.
+/// A refresh as it was before a change. Below feature level 5, a new client secret or scope
+/// overwrites the working one, and the refresh returns to this copy if the issuer refuses the
+/// change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Undo {
     /// The position of the change.

@@ -55,8 +55,8 @@ pub enum Feature {
     Attachments,
     /// Reads of clients are recorded in groups.
     ClientReads,
-    /// Scopes, accounts and tenants of connections, names of apps, refusals of non-expiring tokens, and
-    /// events of recovery.
+    /// Scopes, accounts and tenants of connections, names of apps, refusals of non-expiring tokens,
+    /// and events of recovery.
     ConnectionDetails,
     /// Connectors and their connections.
     Connectors,

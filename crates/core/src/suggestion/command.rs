@@ -1,4 +1,5 @@
-//! One suggested command, and its form in a text.
+//! Builds an `evermint` command that a message suggests to its reader, and parses one back out of a
+//! message. People paste these commands into a shell, so every value is quoted.
 
 use std::borrow::Cow;
 use std::fmt::{self, Display};
@@ -118,11 +119,14 @@ impl Suggestion {
         (is_known_prefix && is_simple).then(|| Self::new(arguments.to_owned()).after(prefix))
     }
 
+    /// Whether the command has this option. Text in quotes does not count.
     pub(super) fn has(&self, option: &str) -> bool {
         let words = unquoted_parts(&self.arguments).unwrap_or_default();
         words.split([' ', '=']).any(|word| word == option)
     }
 
+    /// What the command acts on, which decides whether it needs options for a cluster or a
+    /// workspace.
     pub(super) fn scope(&self) -> Scope {
         match Vec::from_iter(self.arguments.split(' ')).as_slice() {
             ["context" | "dev" | "down" | "keygen" | "serve" | "up", ..]
@@ -150,6 +154,7 @@ pub fn quoted(word: &str) -> Cow<'_, str> {
     }
 }
 
+/// Whether a shell takes this character literally, without quotes.
 fn is_plain(c: char) -> bool {
     c.is_ascii_alphanumeric() || "_-./:@%+=,".contains(c)
 }
@@ -161,6 +166,8 @@ fn unquoted_parts(arguments: &str) -> Option<String> {
     while let Some((before, after)) = rest.split_once('\'') {
         outside.push_str(before);
         rest = after.split_once('\'')?.1;
+
+        // Skip the escaped quote that `quoted` writes between two quoted parts.
         rest = rest.strip_prefix(r"\'").unwrap_or(rest);
     }
     Some(outside + rest)

@@ -1,7 +1,10 @@
-//! Fills in the commands of stored remedies.
+//! Completes the commands in a *remedy*, the hint for the operator that is stored with a failed
+//! mint.
 //!
-//! The minter does not know a provider's name, which can also change after a remedy was stored.
-//! Stored remedies therefore have short forms, which every release has to recognize.
+//! The minter does not know a provider's name, which can also change after a remedy was stored. A
+//! stored remedy therefore has a short form, such as `evermint provider login`, and the provider
+//! and its workspace are added when the remedy is shown. Every release has to recognize these short
+//! forms.
 
 use crate::suggest;
 
@@ -39,6 +42,7 @@ pub fn name_credential(remedy: &str, workspace: &str, provider: &str, key: &str)
             suggest!("integrate trust --provider {}", provider),
         ),
     ] {
+        // Matching the closing backtick too leaves a command alone that already has arguments.
         let command = command.in_workspace(workspace).line() + "`";
         remedy = remedy.replace(&format!("evermint {stored}`"), &command);
     }

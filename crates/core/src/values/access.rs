@@ -106,8 +106,8 @@ pub struct ToolPattern(String);
 
 /// An entry in an attachment's list of allow rules or deny rules.
 ///
-/// Both kinds share these lists, so that a replica which does not know tools refuses the rule instead
-/// of ignoring a field.
+/// Both kinds share these lists, so that a replica which does not know tools refuses the rule
+/// instead of ignoring a field.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Rule {
     /// `METHOD PATH`.
@@ -152,8 +152,8 @@ impl AccessRules {
     /// The preset that applies: `Full` if there is neither a preset nor an allow rule, and `None`
     /// if only allow rules grant access.
     pub fn level(&self) -> Option<AccessLevel> {
-        let all = self.allow.is_empty().then_some(AccessLevel::Full);
-        self.access.or(all)
+        let default = self.allow.is_empty().then_some(AccessLevel::Full);
+        self.access.or(default)
     }
 
     /// Whether these rules can refuse any request.

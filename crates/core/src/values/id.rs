@@ -131,6 +131,7 @@ macro_rules! name {
     };
 }
 
+/// Whether a character may follow the first one in a name.
 fn label(c: char) -> bool {
     c.is_ascii_alphanumeric() || c == '-' || c == '_' || c == '.'
 }
@@ -305,7 +306,7 @@ uuid_id!(
 );
 
 impl RequestId {
-    /// The version field of a UUID, and its value for a custom layout
+    /// The mask of a UUID's version field, and the value of that field for a custom layout
     /// ([RFC 9562 §5.8](https://www.rfc-editor.org/rfc/rfc9562#section-5.8)).
     const VERSION: (u128, u128) = (0xf << 76, 8 << 76);
     /// The position fills the 48 bits before the version.

@@ -1,5 +1,8 @@
 //! The options of an `exec` refresh whose command prints a plain secret, such as an API key from a
 //! password manager. They are stored as public material.
+//!
+//! Such a key usually does not expire, so the command runs again after an *interval*, when an
+//! operator rotates the credential, or when an API refuses the key.
 
 use std::time::Duration;
 
@@ -30,7 +33,8 @@ pub enum PlainFormat {
     FirstLine,
 }
 
-/// How often the command runs without a reason. It does not limit how long a key is served.
+/// How often the command runs if neither a rotation nor a refusal asks for it. It does not limit
+/// how long a key is served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
 pub enum Interval {
     /// After this time since its last run.
@@ -97,8 +101,9 @@ impl Credential {
             .any(|refresh| refresh.config.is_key_command())
     }
 
-    /// The least time from a failed run of its command to the next one, while the stored key does not
-    /// expire. It begins at the interval and doubles, because each run may open a dialog.
+    /// The minimum pause after a failed run of its command. It begins at the interval and doubles
+    /// with each failure, because each run may open a dialog. `None` unless the command has an
+    /// interval, and a stored key that does not expire can be served meanwhile.
     pub(crate) fn pause_after_failure(&self, refresh: &Refresh) -> Option<Duration> {
         let interval = refresh.config.key_interval()?;
         self.value
@@ -112,12 +117,15 @@ impl Credential {
         )
     }
 
-    /// Whether its command runs next at a rotation or a refusal. With the interval off, not even a
-    /// failed run is retried, because the user may have dismissed its prompt.
+    /// Whether its command runs again only when an operator rotates the credential or an API
+    /// refuses the key. That is the case if the interval is off and the stored key does not expire.
+    /// Not even a failed run is retried then, because the user may have dismissed its prompt.
     pub(crate) fn waits_for_request(&self) -> bool {
         let (Some(refresh), Some(value)) = (&self.refresh, &self.value) else {
             return false;
         };
+
+        // Any other reason means that somebody has asked for a run that has not happened yet.
         let has_run = refresh.due_reason == Reason::Due
             || (refresh.due_reason == Reason::Retry && refresh.failures > 0);
         refresh.config.is_key_command()

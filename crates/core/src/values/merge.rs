@@ -3,12 +3,14 @@
 
 use std::collections::BTreeMap;
 
+/// Sets `own` to `to`, if that differs from `from`.
 pub(crate) fn merge_value<T: Clone + PartialEq>(own: &mut T, from: &T, to: &T) {
     if from != to {
         own.clone_from(to);
     }
 }
 
+/// Removes the items that only `from` has, and appends those that only `to` has.
 pub(crate) fn merge_list(own: &mut Vec<String>, from: &[String], to: &[String]) {
     own.retain(|item| to.contains(item) || !from.contains(item));
     for item in to {
@@ -18,6 +20,7 @@ pub(crate) fn merge_list(own: &mut Vec<String>, from: &[String], to: &[String]) 
     }
 }
 
+/// Removes the names that only `from` has, and sets the entries that are new or changed in `to`.
 pub(crate) fn merge_map(
     own: &mut BTreeMap<String, String>,
     from: &BTreeMap<String, String>,

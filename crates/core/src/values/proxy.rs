@@ -23,10 +23,11 @@ const DIRECT: &str = "direct";
 #[serde(try_from = "String", into = "String")]
 pub struct ProxyRule {
     text: String,
-    /// `None` for the environment.
+    /// `None` for the rule `environment`, whose routes come from variables.
     route: Option<ProxyRoute>,
 }
 
+/// How some hosts are reached.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct ProxyRoute {
     hosts: Hosts,
@@ -89,8 +90,9 @@ pub enum ProxyError {
 pub struct Proxies(Vec<ProxyRoute>);
 
 impl Proxies {
-    /// Combines the rules with the credentials and the environment. `credentials` are for all
-    /// proxies of the rules; those of the environment have their own in the variable.
+    /// Combines the rules with the credentials and the environment. `credentials` apply to every
+    /// proxy that a rule names. A proxy from the environment has its credentials in its URL.
+    /// `variable` reads an environment variable.
     ///
     /// # Errors
     /// [`ProxyError::UnusableVariable`].
@@ -102,7 +104,7 @@ impl Proxies {
         let mut routes = Vec::new();
         for rule in rules {
             let Some(mut route) = rule.route.clone() else {
-                routes.extend(environment(&variable)?);
+                routes.extend(routes_from_environment(&variable)?);
                 continue;
             };
             if let Some(proxy) = &mut route.proxy {
@@ -148,7 +150,9 @@ impl Proxies {
 /// The rules from `HTTPS_PROXY` or `ALL_PROXY`, preceded by the exceptions in `NO_PROXY`. If no
 /// proxy is set, there are no rules and no error, so that the same configuration works on a laptop
 /// outside the office.
-fn environment(variable: &impl Fn(&str) -> Option<String>) -> Result<Vec<ProxyRoute>, ProxyError> {
+fn routes_from_environment(
+    variable: &impl Fn(&str) -> Option<String>,
+) -> Result<Vec<ProxyRoute>, ProxyError> {
     let first = |names: [&str; 2]| {
         let mut values = names.into_iter().filter_map(variable);
         values.find(|value| !value.trim().is_empty())
@@ -157,10 +161,10 @@ fn environment(variable: &impl Fn(&str) -> Option<String>) -> Result<Vec<ProxyRo
     let Some(url) = url else {
         return Ok(Vec::new());
     };
-    let proxy = proxy(&url).ok_or(ProxyError::UnusableVariable)?;
+    let proxy = parse_proxy(&url).ok_or(ProxyError::UnusableVariable)?;
 
     let exceptions = first(["NO_PROXY", "no_proxy"]).unwrap_or_default();
-    let exceptions = exceptions.split(',').map(str::trim).filter_map(hosts);
+    let exceptions = exceptions.split(',').map(str::trim).filter_map(parse_hosts);
     let direct = exceptions.map(|hosts| ProxyRoute { hosts, proxy: None });
     let mut routes: Vec<ProxyRoute> = direct.collect();
     routes.push(ProxyRoute {
@@ -171,7 +175,7 @@ fn environment(variable: &impl Fn(&str) -> Option<String>) -> Result<Vec<ProxyRo
 }
 
 /// Parses `*`, an address, a network or a domain.
-fn hosts(text: &str) -> Option<Hosts> {
+fn parse_hosts(text: &str) -> Option<Hosts> {
     if text == "*" {
         return Some(Hosts::All);
     }
@@ -188,7 +192,7 @@ fn hosts(text: &str) -> Option<Hosts> {
 }
 
 /// Parses the URL of an HTTP proxy, which may contain credentials.
-fn proxy(url: &str) -> Option<Proxy> {
+fn parse_proxy(url: &str) -> Option<Proxy> {
     let url = url.trim();
     let rest = match url.split_once("://") {
         Some(("http", rest)) => rest,
@@ -216,14 +220,15 @@ impl FromStr for ProxyRule {
     fn from_str(text: &str) -> Result<Self, ProxyError> {
         let text = text.trim();
         let (hosts, target) = match text.split_once('=') {
-            Some((domain, target)) => (hosts(domain).ok_or(ProxyError::Malformed)?, target),
+            Some((domain, target)) => (parse_hosts(domain).ok_or(ProxyError::Malformed)?, target),
             None => (Hosts::All, text),
         };
         let route = match target {
             ENVIRONMENT if hosts == Hosts::All => None,
             DIRECT => Some(ProxyRoute { hosts, proxy: None }),
             url => {
-                let proxy = proxy(url).filter(|_| url.contains("://"));
+                // Unlike an environment variable, a rule has to name the scheme.
+                let proxy = parse_proxy(url).filter(|_| url.contains("://"));
                 let proxy = proxy.ok_or(ProxyError::Malformed)?;
                 if proxy.credentials.is_some() {
                     return Err(ProxyError::Credentials);

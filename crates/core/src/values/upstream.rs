@@ -119,9 +119,9 @@ impl UpstreamUrl {
         self.origin.starts_with("http://") && !is_loopback(self.host())
     }
 
-    /// Checks that the URL uses TLS, or may lead into one of the networks in which plain HTTP is
-    /// allowed. For a host name, only the agent can tell, since it may have another DNS server than
-    /// the cluster.
+    /// Checks that the URL uses TLS, or may lead into one of the `networks` in which plain HTTP is
+    /// allowed. A host name passes if there is any such network: only the agent can check its
+    /// address, because it may use another DNS server than the cluster.
     ///
     /// # Errors
     /// The problem, and the setting that allows the URL.
@@ -272,7 +272,9 @@ impl HeaderValue {
             .split('{')
             .skip(1)
             .any(|rest| !rest.trim_start().starts_with(['"', '}']));
-        if has_stray_brace || (parsed.credential.is_some() && parsed.text.ends_with('$')) {
+        // `${KEY}` would be sent as a dollar sign followed by the credential.
+        let has_shell_syntax = parsed.credential.is_some() && parsed.text.ends_with('$');
+        if has_stray_brace || has_shell_syntax {
             return Err("can name one credential, at the end of its value: {KEY}, or Bearer {KEY}");
         }
 

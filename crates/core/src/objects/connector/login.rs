@@ -22,8 +22,9 @@ pub const LOGIN_TIME: Duration = Duration::from_secs(900);
 /// Maximum number of unfinished logins of one workspace.
 pub const LOGINS_MAX: usize = 20_000;
 
-/// The name of the [`LoginValues`] in the secret material. Only a refresh that has them sends a
-/// code, and no strategy takes them from an operator. The commit of its first mint removes them.
+/// The name of the [`LoginValues`] in a refresh's secret material. They mark the refresh as one
+/// whose next mint exchanges an authorization code. An operator cannot supply material with this
+/// name, and the commit of the first mint removes it.
 pub const LOGIN_VALUES: &str = "login_values";
 
 /// Why a login with [`LoginValues::needs_refresh_token`] has failed.
@@ -51,7 +52,9 @@ impl LoginId {
 impl State {
     /// Whether it is too late at `now` for the next step of a login.
     pub fn has_login_expired(&self, login: &Login, now: UnixMs) -> bool {
-        // The deadline is part of the link, so a correction of the clock cannot move it.
+        // If the cluster clock has jumped ahead by mistake, the deadline is extended by that jump.
+        // The extension is calculated here because the deadline is part of the link's URL, and
+        // cannot be rewritten.
         let deadline = login.id.deadline(login.stage);
         deadline + self.meta.clock_changes.undone_since(deadline) <= now
     }

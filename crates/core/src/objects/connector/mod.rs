@@ -31,7 +31,8 @@ pub const RETURN_TO_MAX: usize = 32;
 /// Maximum number of connections in one command.
 pub const BATCH_MAX: usize = 500;
 
-/// The public material with the scopes of a login, which belong to its grant.
+/// The name of the public material that holds the scopes of a login. They belong to the user's
+/// grant, so a connection keeps them when its connector changes.
 pub const LOGIN_SCOPE: &str = "login_scope";
 
 /// An app's own id of a user, such as an email address. Ids are compared exactly.
@@ -98,7 +99,9 @@ impl Connector {
             }
     }
 
-    /// Takes over each setting that differs between `from` and `to`.
+    /// Applies the changes between `from` and `to` to these settings, and keeps all others. A
+    /// change that has waited for a mint therefore does not undo the edits that were made
+    /// meanwhile.
     pub(crate) fn merge(&mut self, from: &Self, to: &Self) {
         let Self {
             return_to,

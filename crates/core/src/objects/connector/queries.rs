@@ -1,8 +1,10 @@
 //! Read-only queries about connectors and connections, for `apply`, the actors and the gateway.
 //!
-//! The parent module defines connectors, templates and connections. A *reader* is a sandbox or
-//! client that asks for a token. A connection is *wanted* if a reader should cause a mint, because
-//! its token is missing or due for replacement.
+//! A connector and each of its connections are stored as providers with one credential. The
+//! connector's is the *template*, which holds the OAuth app's configuration and is never minted.
+//!
+//! A *reader* is a sandbox or client that asks for a token. A connection is *wanted* if a reader
+//! should cause a mint, because its token is missing or due for replacement.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -24,7 +26,8 @@ use crate::time::{UnixMs, millis};
 const DEMAND_GAP: Duration = Duration::from_secs(1);
 
 impl Provider {
-    /// The settings of a connection: its tenant, and what its login has found.
+    /// The settings of a connection: the user's tenant, and the values that the login has found.
+    /// Connections from before feature level 4 have them in `config`.
     pub fn user_settings(&self) -> BTreeMap<String, String> {
         let compact = self
             .connection
@@ -69,6 +72,8 @@ impl RefreshConfig {
         if self.token_url == template.token_url && template.revocation != self.revocation {
             config.revoke_as(template);
         }
+
+        // Put the scopes of the user's login back in place of the template's.
         config.material.remove(LOGIN_SCOPE);
         let scope = self.material.get_key_value(LOGIN_SCOPE);
         let scope = scope.map(|(name, scope)| (name.clone(), scope.clone()));
@@ -100,13 +105,14 @@ impl Credential {
 
     /// Whether it is a connection that has no live token because nobody has asked for one.
     pub fn is_idle(&self, now: UnixMs) -> bool {
+        // Without a failed mint, only a connection can be wanted, so no other credential passes.
         let is_healthy = self.refresh.iter().all(|refresh| refresh.failures == 0);
         is_healthy && self.value.iter().all(|value| value.is_expired(now)) && self.is_wanted_at(now)
     }
 
-    /// The time from which a reader brings the next mint forward: that of a connection, or the
-    /// retry of a failed mint. `None` if readers have no influence, or if the mint is due before
-    /// that anyway.
+    /// The time from which a read causes the next mint to run ahead of its schedule. This applies
+    /// to connections, and to any credential whose last mint has failed. `None` for other
+    /// credentials, and if the mint is due before that time anyway.
     pub fn wanted_from(&self) -> Option<UnixMs> {
         let refresh = self.refresh.as_ref()?;
         if self.phase != Phase::Idle || refresh.health.is_final || self.waits_for_request() {
@@ -123,7 +129,8 @@ impl Credential {
         (from < refresh.due_at).then_some(from)
     }
 
-    /// The time at which the token of a connection would be replaced if it belonged to a provider.
+    /// When the token of a connection is due for replacement by the rules for an ordinary provider.
+    /// Without a token, that is immediately.
     fn replacement_wanted_from(&self, refresh: &Refresh) -> UnixMs {
         let Some(value) = &self.value else {
             return UnixMs(0);
@@ -164,6 +171,8 @@ impl Credential {
         }
         let refresh = self.refresh.as_ref().filter(|r| r.connector().is_some())?;
         let has_ended = match refresh.health.verdict {
+            // A restore has stopped the refresh. The current token is served until it expires, and
+            // a new login that is on trial may still bring another one.
             _ if refresh.is_restored() => {
                 refresh.trial().is_none() && self.value.iter().all(|value| value.is_expired(now))
             }
@@ -189,8 +198,10 @@ impl Credential {
         is_refused && self.is_connection() && self.generation.0 == 0 && self.phase == Phase::Idle
     }
 
-    /// Whether it has exchanged the code of a hosted login since it was `before`.
+    /// Whether a mint has exchanged the code of a hosted login since `before`, an earlier version
+    /// of this credential.
     pub fn has_logged_in_since(&self, before: &Self) -> bool {
+        // The current refresh as it was before the mint. It may have been a trial then.
         let minting = self.refresh.as_ref();
         let minting = minting.and_then(|refresh| before.refresh_of(refresh.epoch));
         self.generation > before.generation && minting.is_some_and(Refresh::is_logging_in)
@@ -234,7 +245,7 @@ impl State {
     ) -> impl Iterator<Item = &'a Arc<Provider>> + use<'a> {
         let first = Bound::Included((connector, UserId(from.into())));
         let rest = self.connections.range((first, Bound::Unbounded));
-        rest.take_while(move |((of, _), _)| *of == connector)
+        rest.take_while(move |((owner, _), _)| *owner == connector)
             .filter_map(move |(_, id)| self.providers.get(id))
     }
 
@@ -251,7 +262,7 @@ impl State {
         })
     }
 
-    /// The template that a connection's credential follows.
+    /// The template of the connector to which a connection's credential belongs.
     pub fn template_of(&self, credential: &Credential) -> Option<&Arc<Credential>> {
         self.credentials.get(&CredentialId {
             provider: credential.connector()?,
