@@ -1,4 +1,12 @@
 //! Creates, changes and deletes OAuth clients, and rotates their secrets.
+//!
+//! These clients authenticate to Evermint; the method by which one does so is its *login*. A client
+//! is one of four kinds: it reads the tokens of some providers, it is the app of a connector, it is
+//! a shared agent, or it is a backend. A *binding* names a provider whose credentials it may read.
+//!
+//! An *identity rule* lets a client or a sandbox authenticate with a token of its platform, such as
+//! a CI system. The rules of different workspaces are checked against each other, so that no
+//! workload gets another workspace's tokens unnoticed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -37,11 +45,13 @@ pub(crate) struct NewClient {
     pub(crate) credentials: Vec<(Name, Option<CredentialKey>)>,
     /// It may also read the providers with all of these labels.
     pub(crate) labels: Labels,
-    /// The connector of which it is the app, in place of credentials and labels.
+    /// Set if the client is the app of this connector. It then has no `credentials` and no
+    /// `labels`.
     pub(crate) connector: Option<Name>,
-    /// Whether it is the login of a shared agent, in place of all these.
+    /// Whether the client is a shared agent. It then names no providers at all.
     pub(crate) agent: bool,
-    /// What it may attach, if it is a backend in place of all these.
+    /// Set if the client is a backend, which attaches providers to sandboxes instead of reading
+    /// their tokens.
     pub(crate) backend: Option<NewBackend>,
     /// `None` for a generated secret.
     pub(crate) login: Option<ClientAuthMethod>,
@@ -49,7 +59,7 @@ pub(crate) struct NewClient {
     pub(crate) min_lifetime: Option<Duration>,
     /// How long the client is valid.
     pub(crate) lifetime: Option<Duration>,
-    /// Its end as a date, which has priority.
+    /// The date of its expiry. It takes precedence over `lifetime`.
     pub(crate) expires_at: Option<CalendarMs>,
     /// The narrowings as they were given, by provider.
     pub(crate) narrowings: BTreeMap<Name, BTreeMap<String, String>>,
@@ -73,7 +83,7 @@ pub(crate) struct ClientChanges {
     pub(crate) min_lifetime_ms: Option<u64>,
     /// The new lifetime, counted from now. 0 removes the expiry.
     pub(crate) lifetime_ms: Option<u64>,
-    /// Its end as a date, which has priority; 0 for none.
+    /// The new date of expiry, which takes precedence over `lifetime_ms`. 0 removes the expiry.
     pub(crate) expires_at: Option<CalendarMs>,
 }
 
@@ -96,6 +106,7 @@ impl Operations {
         let rule = new.login.as_ref().and_then(ClientAuthMethod::identity);
         self.check_identity_rule(call, &new.workspace, rule).await?;
         let rule = rule.cloned().map(|rule| (new.workspace.clone(), rule));
+
         let mut credentials = self
             .bindings(&new.workspace, &new.name, new.credentials, &new.narrowings)
             .await?;
@@ -117,6 +128,7 @@ impl Operations {
                 (ClientAuthMethod::Secrets(vec![stored]), Some(secret))
             }
         };
+
         let id = ClientId(Uuid::new_v4().as_u128());
         let command = Command::CreateClient(CreateClient {
             id,
@@ -137,6 +149,8 @@ impl Operations {
             },
         });
         let written = self.propose(&permit, command).await?;
+
+        // Another replica may have stored a conflicting identity rule at the same time.
         let undo = Command::DeleteClient(DeleteClient { id });
         self.confirm_identity_rule(call, &permit, rule, undo)
             .await?;
@@ -257,12 +271,11 @@ impl Operations {
             .await?
         };
 
+        // In both forms, zero removes the expiry.
         let expiry_after = |ms| match ms {
             0 => UnixMs(0),
             ms => self.replica.now() + Duration::from_millis(ms),
         };
-
-        // Zero removes the expiry.
         let expiry_at = |date| match date {
             CalendarMs(0) => UnixMs(0),
             date => self.state().time_at(date),

@@ -209,6 +209,9 @@ impl Operations {
             let Some(new) = profiles.find(|new| new.id.as_str() == provider.kind.as_str()) else {
                 continue;
             };
+
+            // A platform profile does not affect a provider whose workspace has its own profile
+            // with that id.
             let uses_it = match scope {
                 Scope::Platform => self
                     .profile_of(provider)

@@ -3,6 +3,9 @@
 //! An operation takes the [`Call`](crate::auth::caller::Call) and core types. It checks the
 //! caller's role, builds and proposes the command, and returns the result. No other module builds
 //! commands.
+//!
+//! The check of the role yields a `Permit`, which a write on behalf of a caller needs. For a dry
+//! run, the same operations run on a *copy* of the state; see `resources/staging.rs`.
 
 pub(crate) mod clients;
 pub(crate) mod cluster;
@@ -64,7 +67,8 @@ pub(crate) struct Operations {
     pub(crate) replica: Arc<ReplicaState>,
     pub(crate) bundles: Arc<BundleCache>,
     pub(crate) login: LoginConfig,
-    /// The connections for which this replica is proposing a mint.
+    /// The credentials for which this replica is proposing a mint on demand or the report of a
+    /// refused key, so that concurrent readers share one proposal.
     demands: Mutex<HashSet<CredentialId>>,
     calls: CallRecords,
     quotas: Bounds,
@@ -190,7 +194,7 @@ impl Operations {
     }
 
     /// Calls `find` on every new state until it returns something. `None` if `until` passes or the
-    /// replica stops first.
+    /// replica stops first. On a copy of the state, where nothing else happens, it looks only once.
     async fn wait_for<T>(&self, until: Instant, find: impl Fn(&State) -> Option<T>) -> Option<T> {
         loop {
             let state = self.state();

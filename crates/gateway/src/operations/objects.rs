@@ -26,6 +26,8 @@ pub(crate) trait Object: Sized + 'static {
     fn age(&self) -> Age;
 }
 
+// Implements `Object` for each row: the type, its `Kind`, the method of `State` that finds it by
+// name, the map of `State` that stores it, and a filter for the records in that map.
 macro_rules! objects {
     ($($object:ident: $kind:ident, $named:ident, $all:ident, $is_one:expr;)*) => {$(
         impl Object for $object {
@@ -176,7 +178,8 @@ pub(super) fn missing(state: &State, kind: Kind, workspace: &Workspace, name: &N
     other_kind(state, kind, workspace, name).unwrap_or_else(|| error::not_found(kind, name))
 }
 
-/// Providers and connectors share their names. Says so if a request takes one for the other.
+/// Providers and connectors share one namespace. Returns a more helpful error if a request asks for
+/// a provider by the name of a connector, or the other way round.
 fn other_kind(state: &State, wanted: Kind, workspace: &Workspace, name: &Name) -> Option<Error> {
     let (found, command) = match (wanted, state.provider_named(workspace, name)?.record_kind()) {
         (Kind::Provider, ProviderKind::Connector(_)) => {

@@ -1,4 +1,8 @@
 //! Lists, checks, imports, updates and deletes provider profiles.
+//!
+//! An imported profile belongs to a *scope*: one workspace, or the platform, which stands for all
+//! workspaces. Every write first *reviews* the YAML, which gives *findings*: errors and warnings.
+//! The `Moves` of a write say how it changes the hosts to which existing credentials may be sent.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -228,7 +232,8 @@ impl Operations {
         let policy = &self.ports.policy;
         let mut findings = Vec::new();
         for (path, spec) in refresh_specs(profile) {
-            // A placeholder for the values that a provider would give. Errors about it are ignored.
+            // Plan a refresh with a dummy value for each item that a provider would have to give,
+            // and let the strategy check it.
             let value = || "x".to_owned();
             let (secret, public): (Vec<_>, Vec<_>) = spec.material.iter().partition(|m| m.secret);
             let public = public.iter().filter(|m| m.default.is_none());
@@ -244,6 +249,10 @@ impl Operations {
             for (i, material) in spec.material.iter().enumerate() {
                 let has_default = material.default.is_some();
                 let is_known = policy.takes(spec.strategy, &material.name);
+
+                // Errors about a dummy value mean nothing. That leaves a bad default of material
+                // that the strategy takes, and material that neither the strategy nor a URL
+                // template uses.
                 let is_checked = if is_known {
                     has_default
                 } else {
@@ -264,8 +273,8 @@ impl Operations {
         findings
     }
 
-    /// What stops working if `new` becomes the profile of its id in `scope`. A broken route is an
-    /// error.
+    /// Describes what stops working for existing providers if `new` becomes the profile of its id
+    /// in `scope`. A broken route is an error, and anything else a warning.
     fn effects(&self, scope: &Scope, new: &Profile) -> Vec<(Severity, String)> {
         let state = self.state();
         let mut effects = Vec::new();
@@ -273,6 +282,7 @@ impl Operations {
             .named_providers()
             .filter(|p| p.kind.as_str() == new.id.as_str())
         {
+            // Skip the providers that would not use `new`, and those whose profile stays the same.
             let old = self.profile_of(provider).filter(|old| match scope {
                 Scope::Platform => old.is_platform_wide(),
                 Scope::Workspace(workspace) => *workspace == provider.workspace,
@@ -284,12 +294,14 @@ impl Operations {
             else {
                 continue;
             };
+
             for route in broken_routes(&state, (old, provider), (new, provider)) {
                 effects.push((
                     Severity::Error,
                     format!("{route}; use another id, or change or delete the route first"),
                 ));
             }
+
             let lost = state
                 .credentials_of(provider)
                 .filter(|c| old.spec_of(c).is_some() && new.spec_of(c).is_none());
@@ -307,6 +319,8 @@ impl Operations {
                     ),
                 ));
             }
+
+            // If there are too many, keep the errors.
             if effects.len() >= EFFECTS_MAX {
                 effects.sort_by_key(|(severity, _)| *severity != Severity::Error);
                 effects.truncate(EFFECTS_MAX);

@@ -2,6 +2,10 @@
 //!
 //! The provider is a [`Draft`], so the same checks apply whether the route is set alone or in one
 //! change with that provider.
+//!
+//! If a route names no credential, one is chosen by its *server*: the vendor or model gateway that
+//! the credential belongs to. A choice is *doubtful* if every candidate seems to belong to another
+//! server than the route calls. A *declared* route comes from a file of `evermint apply`.
 
 use evermint_core::command::{Command, Kind, Refusal, SetRoute};
 use evermint_core::destinations::{
@@ -60,6 +64,8 @@ impl NewRoute {
         Ok(permit)
     }
 
+    /// Builds the route as it would be stored, and checks it. `draft` is its provider, with the
+    /// routes that were planned so far.
     pub(super) fn plan(
         &self,
         draft: &Draft<'_>,
@@ -95,6 +101,8 @@ impl NewRoute {
             };
         }
 
+        // A missing upstream alone does not refuse the route. It is reported as the route's
+        // problem.
         let resolved = destinations.planned_upstream(&route);
         if draft.has_profile()
             && let Err(error) = &resolved
@@ -137,7 +145,8 @@ impl NewRoute {
     ) -> Result<Option<CredentialKey>, Error> {
         let name = &self.name;
         let key = match choice {
-            // A file that omits the key changes nothing about it.
+            // The route keeps a credential that was stored with it: one that the cluster has
+            // pinned, or one that a file merely omits.
             Choice::Kept(key)
                 if old.is_some_and(|old| {
                     old.is_pinned || (self.is_declared && old.credential.is_some())
@@ -178,8 +187,8 @@ fn is_same(old: &Route, new: &Route) -> bool {
         && (old.timeout_secs, old.limit_models) == (new.timeout_secs, new.limit_models)
 }
 
-/// Checks what depends on the provider and on the replica's settings. `auth` is the place of
-/// the route's token.
+/// Checks the route's own URL against the replica's settings, and its headers against the
+/// provider's credentials. `auth` says where calls carry the route's token.
 fn check_upstream(
     upstream: &RouteUpstream,
     provider: &Provider,
@@ -238,8 +247,9 @@ pub(super) fn set_route_command(route: Route) -> Command {
     })
 }
 
-/// How a credential that the operator has not named is stored. `None` stands for the provider's
-/// first one, and lets the route follow when that is exchanged for another.
+/// The value of `Route::credential` for a chosen credential `key`, which the operator has not
+/// named. It is `None` if `key` is the provider's first credential and the route has no URL or
+/// headers of its own. The route then follows if that credential is exchanged for another.
 fn stored_key(route: &Route, provider: &Provider, key: CredentialKey) -> Option<CredentialKey> {
     let is_implied =
         route.upstream == RouteUpstream::default() && provider.credentials.first() == Some(&key);

@@ -1,5 +1,9 @@
 //! Sets, reads, resolves and deletes inference routes. A route tells agents which provider and
 //! model serve a sandbox's calls to a host such as `inference.local`.
+//!
+//! A route also shows which server its credential belongs to, so changing one can change the hosts
+//! that may receive that credential. `Moves` collects those effects, which are committed together
+//! with the route.
 
 use std::sync::Arc;
 
@@ -50,8 +54,9 @@ impl Operations {
     ) -> Result<Written<StoredRoute>, Error> {
         let permit = new.authorize(call, &workspace)?;
 
-        // The checks must not miss a route to a gateway that another replica has just stored. The
-        // caller of a declaration has caught up already.
+        // The checks must not miss a route to a model gateway that another replica has just stored.
+        // For a route from a file of `evermint apply`, the caller has already caught up with the
+        // leader.
         if !new.is_declared {
             self.replica.read(true).await?;
         }
@@ -101,7 +106,8 @@ impl Operations {
         })
     }
 
-    /// Plans and commits again while other changes of the provider come between.
+    /// Runs `attempt`, and runs it again on a newer state whenever it conflicts with another change
+    /// of the provider.
     async fn until_committed<T, F>(&self, attempt: impl Fn() -> F) -> Result<T, Error>
     where
         F: Future<Output = Result<T, Error>>,
@@ -175,7 +181,8 @@ impl Operations {
         })
     }
 
-    /// Reads a live token, with a record in the audit trail.
+    /// Reads a live token for [`resolve_route`](Self::resolve_route), with a record in the audit
+    /// trail.
     async fn token_for_check(
         self: &Arc<Self>,
         call: &Call,

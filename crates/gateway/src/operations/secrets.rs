@@ -67,19 +67,20 @@ impl Sealer<'_> {
             .transpose()
     }
 
-    /// All fingerprints under which the cluster may know a refresh token. The first is the one to
-    /// store.
+    /// All *fingerprints* (keyed hashes) under which the cluster may know a refresh token. The
+    /// first is the one to store for a credential in `own_workspace`.
     pub(crate) fn fingerprints(
         self,
         state: &State,
-        own: &Workspace,
+        own_workspace: &Workspace,
         config: &RefreshConfig,
         token: &Secret,
     ) -> Result<Vec<Fingerprint>, Error> {
-        // Before this feature, fingerprints were computed per workspace.
-        let first = (!state.has(Feature::KnownTokens)).then_some(own);
+        // Before this feature, a fingerprint included the workspace. Such fingerprints may still be
+        // stored, so one is computed for each workspace that has tokens of the same token endpoint.
+        let current = (!state.has(Feature::KnownTokens)).then_some(own_workspace);
         let earlier = state.spent_tokens().workspaces(config).map(Some);
-        let all = std::iter::once(first)
+        let all = std::iter::once(current)
             .chain(earlier)
             .map(|workspace| self.0.fingerprint(workspace, token));
         all.collect::<Result<_, _>>()

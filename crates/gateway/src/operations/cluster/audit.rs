@@ -29,7 +29,7 @@ pub(crate) struct AuditFilter {
     /// Whether only the records of `workspace` match. A `user` implies it.
     pub(crate) only_workspace: bool,
     pub(crate) kind: Option<EventKind>,
-    /// Prefix of the caller, or of the person's name.
+    /// A prefix of the caller's identity, or of the person's name.
     pub(crate) who: String,
     /// Only records after this position.
     pub(crate) since: Position,
@@ -49,10 +49,12 @@ impl AuditFilter {
         }
 
         let owner = owners.find(record);
-        let is_wanted = owner.as_ref().is_some_and(|owner| {
+
+        // The `owner` is the workspace, the providers and the user that the record concerns.
+        let has_workspace_and_user = owner.as_ref().is_some_and(|owner| {
             owner.workspace == self.workspace && (self.user.is_none() || owner.user == self.user)
         });
-        (is_wanted || !needs_workspace)
+        (has_workspace_and_user || !needs_workspace)
             && provider
                 .is_none_or(|p| p.matches(&record.event, owner.as_deref(), self.key.as_ref()))
     }
@@ -91,6 +93,7 @@ impl Operations {
                 && record.position > filter.since
                 && filter.matches_owner(record, subject.as_ref(), &owners)
         };
+
         let first = page.after.map_or(0, |number| number.saturating_add(1));
         let all = state.audit.range(first..).map(|(_, record)| record);
         let (mut records, has_more) = if newest {
@@ -109,8 +112,9 @@ impl Operations {
         })
     }
 
-    /// Catches up with the leader if a reader continues after a record that this replica does not
-    /// have. The reader can then tell a number of another history from a replica that lags.
+    /// Catches up with the leader if a reader continues after a record `number` that this replica
+    /// does not have. If the record is still missing then, the reader knows that the number comes
+    /// from another history, and not just from a replica that was further ahead.
     pub(crate) async fn reach_audit_record(&self, number: u64) {
         let state = self.state();
         if number

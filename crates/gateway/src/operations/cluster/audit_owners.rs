@@ -1,7 +1,8 @@
-//! Finds the workspace, the provider and the user of an audit record.
+//! Finds the *owner* of an audit record: the workspace, the provider and the user that it concerns.
 //!
-//! Records about a credential have only the id of its provider. The state explains that id, or
-//! after a deletion, the record of the deletion does.
+//! Some records store their owner. For the others, it is derived from the *object*, the text that
+//! names what was changed, or from the id of a provider. That id is looked up in the state, or, if
+//! the provider was deleted, in the record of its deletion.
 
 use std::borrow::Cow;
 use std::cell::OnceCell;
@@ -15,6 +16,7 @@ use evermint_core::state::State;
 /// Looks up the owners of records in one state.
 pub(super) struct AuditOwners<'a> {
     state: &'a State,
+    /// The deleted providers by id. Finding them scans the trail, so it is done only if needed.
     deleted: OnceCell<BTreeMap<ProviderId, &'a Involved>>,
 }
 

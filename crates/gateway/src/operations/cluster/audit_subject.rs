@@ -1,6 +1,8 @@
 //! Finds the audit records about one provider or connector, which may have been renamed or deleted.
 //!
-//! Records of changes name it as `WORKSPACE/NAME`, and records about its credentials by its id.
+//! That provider is the *subject* of a search. The record of a change has an *object*, a text that
+//! names what was changed: a provider as `WORKSPACE/NAME`, and a credential as `ID:KEY`. Many
+//! records also have an *owner*, which lists the providers that they concern by id.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -35,7 +37,8 @@ const PROFILE_COMMANDS: [&str; 3] = ["import-profiles", "update-profile", "delet
 
 /// The provider of the wanted records.
 pub(super) struct AuditSubject {
-    /// Empty if it is deleted, and the record of its creation is gone.
+    /// The ids of the providers that have or had the name. Empty if it is deleted, and the record
+    /// of its creation is gone.
     ids: Vec<ProviderId>,
     /// `WORKSPACE/NAME`; `None` if the caller has given an id.
     object: Option<String>,
@@ -44,9 +47,12 @@ pub(super) struct AuditSubject {
 }
 
 impl AuditSubject {
+    /// Resolves `name`, which may also be the id of a provider. `kind` is the kind of event that
+    /// the caller searches for.
+    ///
     /// A name stands for every provider that has had it, so that a new one cannot hide who had
-    /// access to an old one. A search for mints alone is the history of the current provider, which
-    /// `explain` shows.
+    /// access to an old one. The exception is a search for mints alone: `evermint explain` shows it
+    /// as the history of the current provider.
     pub(super) fn find(
         state: &State,
         workspace: &Workspace,
@@ -73,6 +79,7 @@ impl AuditSubject {
             });
         }
 
+        // No provider has the name now. It is valid only if some record is about it.
         let former = Self {
             ids: former_ids(state, workspace, name),
             object,
@@ -113,6 +120,7 @@ impl AuditSubject {
             AuditEvent::Change { command, object }
                 if matches!(command.as_str(), "read-token" | "read-issuer-response") =>
             {
+                // The object is `WORKSPACE/NAME KEY`.
                 let mut words = object.split(' ');
                 words.next().is_some_and(is_named) && words.next().is_some_and(is_key)
             }
@@ -136,7 +144,8 @@ impl AuditSubject {
         }
     }
 
-    /// A client can select a provider that gets its labels only after the client's record.
+    /// Whether the record of a client has a label selector that matches the provider now. The
+    /// record cannot list a provider that got its labels only later.
     fn is_selected_by(&self, client: &Involved) -> bool {
         self.current.as_ref().is_some_and(|provider| {
             let mut selections = client.selections.iter();
@@ -154,7 +163,7 @@ impl AuditSubject {
             Scope::Platform,
             Scope::Workspace(provider.workspace.clone()),
         ];
-        scopes.iter().any(|own| own.to_string() == scope)
+        scopes.iter().any(|usable| usable.to_string() == scope)
             && ids.split(", ").any(|id| id == provider.kind.as_str())
     }
 }
@@ -181,7 +190,8 @@ fn former_ids(state: &State, workspace: &Workspace, name: &Name) -> Vec<Provider
         }
     }
 
-    // Records from below feature level 7 link a name to an id only by their order.
+    // Records from below feature level 7 link a name to an id only by their order. So replay the
+    // trail, and keep track of the id that each name stands for.
     let wanted = format!("{workspace}/{name}");
     let mut named: BTreeMap<String, ProviderId> = BTreeMap::new();
     let mut created = None;

@@ -16,9 +16,9 @@ use crate::operations::Operations;
 const POLLED_WITHIN: Duration = Duration::from_secs(2);
 
 impl Operations {
-    /// Asks the replicas to erase now what was deleted up to the position `asked`, or up to a very
-    /// recent deletion.
-    pub(crate) fn erase_up_to(&self, asked: Position) {
+    /// Asks the replicas to erase now what was deleted up to the position `requested`. If a
+    /// deletion within [`POLLED_WITHIN`] has a later position, that one counts instead.
+    pub(crate) fn erase_up_to(&self, requested: Position) {
         let state = self.replica.latest();
         let now = self.replica.date();
         let mut recent = state
@@ -30,14 +30,16 @@ impl Operations {
             AuditEvent::Change { command, .. } => {
                 command == "delete-provider" || command == "delete-refresh"
             }
+
+            // The revocation of a deleted refresh has held its material until this record.
             AuditEvent::Revocation { credential, .. } => state
                 .credentials
                 .get(credential)
                 .is_none_or(|c| c.refresh.is_none()),
             _ => false,
         });
-        self.ports
-            .control
-            .erase_up_to(recent_deletion.map_or(asked, |record| asked.max(record.position)));
+        self.ports.control.erase_up_to(
+            recent_deletion.map_or(requested, |record| requested.max(record.position)),
+        );
     }
 }

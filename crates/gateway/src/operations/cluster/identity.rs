@@ -1,4 +1,8 @@
 //! The cluster's OpenID issuer: its settings, its keys, and the documents that verifiers read.
+//!
+//! For a keyless provider, the cluster signs a JWT that a cloud or another service exchanges for a
+//! token. That service is the *verifier*. It fetches the cluster's public keys, or, if they are
+//! *exported*, uses a copy that an operator has given it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

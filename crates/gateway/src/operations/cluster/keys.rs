@@ -1,5 +1,8 @@
 //! Shows and rotates the cluster's keys. Data keys encrypt the secrets, and key-encryption keys
 //! (KEKs) encrypt the data keys.
+//!
+//! Each replica is started with a list of KEKs, and wants the first one to be used. Once all
+//! replicas want the same one, the leader *wraps* (encrypts) the data keys with it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -86,11 +89,14 @@ type MemberStatuses = BTreeMap<ReplicaId, MemberStatus>;
 fn keks(state: &State, peers: &MemberStatuses) -> Vec<KekStatus> {
     let in_use = || state.data_keys.values().map(|key| &key.kek);
     let members = state.replicas.keys().filter_map(|id| peers.get(id));
-    let held = members.flat_map(|peer| &peer.keks);
-    let names: BTreeSet<&String> = in_use().chain(held).collect();
+    let held_keks = members.flat_map(|peer| &peer.keks);
+    let names: BTreeSet<&String> = in_use().chain(held_keks).collect();
     let status = |name: &String| {
         let (held_by, _) = partition(state, peers, |peer| peer.keks.contains(name));
-        let (wanted_by, others) = partition(state, peers, |peer| peer.keks.first() == Some(name));
+        let (wanted_by, not_wanted_by) =
+            partition(state, peers, |peer| peer.keks.first() == Some(name));
+
+        // A replica wants this KEK, but some data key is still wrapped with another one.
         let is_next = !wanted_by.is_empty() && in_use().any(|kek| kek != name);
         KekStatus {
             name: name.clone(),
@@ -99,10 +105,10 @@ fn keks(state: &State, peers: &MemberStatuses) -> Vec<KekStatus> {
             wanted_by,
             needed_for: needed_for(state, peers, name),
             waits_for: is_next.then(|| {
-                if others.is_empty() {
+                if not_wanted_by.is_empty() {
                     "the leader, which is about to change them".to_owned()
                 } else {
-                    format!("{}, to be started with it", list(&others))
+                    format!("{}, to be started with it", list(&not_wanted_by))
                 }
             }),
         }
@@ -110,8 +116,8 @@ fn keks(state: &State, peers: &MemberStatuses) -> Vec<KekStatus> {
     names.into_iter().map(status).collect()
 }
 
-/// The replicas that have not applied the newest step of the change to another certificate
-/// authority.
+/// Describes what the change to another certificate authority waits for: the replicas that have not
+/// applied its newest step, or else the leader. `None` if there is no such change.
 fn ca_change_waits_for(state: &State, peers: &MemberStatuses) -> Option<String> {
     let change = state.cluster_ca.as_ref()?.change.as_ref()?;
     let (_, behind) = partition(state, peers, |peer| peer.applied >= Some(change.position));

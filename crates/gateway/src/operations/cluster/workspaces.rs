@@ -26,9 +26,9 @@ impl Operations {
     pub(crate) fn workspaces(&self, call: &Call) -> Result<Vec<(Workspace, ObjectCounts)>, Error> {
         call.require(Role::Reader, RoleTarget::Anywhere)?;
         let state = self.state();
-        let mut all: BTreeMap<&Workspace, ObjectCounts> = BTreeMap::new();
+        let mut by_name: BTreeMap<&Workspace, ObjectCounts> = BTreeMap::new();
         for provider in state.providers.values() {
-            let counts = all.entry(&provider.workspace).or_default();
+            let counts = by_name.entry(&provider.workspace).or_default();
             match provider.record_kind() {
                 ProviderKind::Plain => counts.providers += 1,
                 ProviderKind::Connector(_) => counts.connectors += 1,
@@ -37,25 +37,26 @@ impl Operations {
         }
 
         for sandbox in state.sandboxes.values() {
-            all.entry(&sandbox.workspace).or_default().sandboxes += 1;
+            by_name.entry(&sandbox.workspace).or_default().sandboxes += 1;
         }
 
         for client in state.clients.values() {
-            all.entry(&client.workspace).or_default().clients += 1;
+            by_name.entry(&client.workspace).or_default().clients += 1;
         }
 
+        // Webhooks and profiles are not counted, but their workspaces exist.
         for webhook in state.webhooks.all.values() {
-            all.entry(&webhook.workspace).or_default();
+            by_name.entry(&webhook.workspace).or_default();
         }
 
         for (scope, _) in state.profiles.keys() {
             if let Scope::Workspace(workspace) = scope {
-                all.entry(workspace).or_default();
+                by_name.entry(workspace).or_default();
             }
         }
 
-        all.retain(|workspace, _| call.require(Role::Reader, *workspace).is_ok());
-        Ok(all
+        by_name.retain(|workspace, _| call.require(Role::Reader, *workspace).is_ok());
+        Ok(by_name
             .into_iter()
             .map(|(w, counts)| (w.clone(), counts))
             .collect())

@@ -1,4 +1,8 @@
 //! Checks new material with the issuer before anything is written, and so without a ticket.
+//!
+//! A *probe* requests a token with the new material and discards it, so that a mistake is reported
+//! before it is stored. If the material contains the authorization code of a login, the code is
+//! exchanged instead. Both can add values to the change, which then has to be planned again.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -63,6 +67,8 @@ impl Operations {
         checked.unwrap_or_else(|| Err(error::shutting_down()))
     }
 
+    /// Probes each refresh that has new material, as far as `verification` asks for it. Adds the
+    /// Google project to the change if a probe has found it.
     async fn probe_new_material(
         &self,
         change: &mut ProviderChange,
@@ -79,8 +85,9 @@ impl Operations {
                 Probe::Never => false,
             };
 
-            // `evermint integrate` makes the trust from the stored provider, whose first mint
-            // reports a missing one.
+            // The issuer cannot trust the cluster's identity for a new provider yet, because
+            // `evermint integrate` sets that up from the stored provider. The first mint reports if
+            // the trust is missing.
             let is_untrusted = planned.is_new && config.cluster_subject().is_some();
             if !is_wanted || is_untrusted || refresh.token != Token::New {
                 continue;
@@ -99,6 +106,9 @@ impl Operations {
         Ok(check)
     }
 
+    /// Exchanges the authorization code of a login, and adds the issuer's response to the change.
+    /// The code comes in place of a refresh token, so any new refresh token is passed to the
+    /// prober, which recognizes a code.
     async fn exchange_code(
         &self,
         change: &mut ProviderChange,

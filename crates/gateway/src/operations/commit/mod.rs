@@ -1,5 +1,10 @@
 //! Carries out a [plan](super::plan): checks the caller's role, probes new material at the issuer,
 //! proposes the command, and waits for the mint that tests the change.
+//!
+//! A *plan* is the checked form of a change to a provider or a connector, with the one command that
+//! stores it. A *probe* requests a token before anything is stored. After the commit, a change of
+//! working material is still pending until a mint has *tested* it. For a connector, that is the
+//! mint of one user's connection, the *canary*.
 
 pub(super) mod issuer;
 mod older_clusters;
@@ -150,6 +155,8 @@ impl Operations {
                 TestOutcome::Applied => {}
                 TestOutcome::Pending => planned.is_pending = true,
                 TestOutcome::Rejected(cause) => {
+                    // The canary's own grant may be at fault. A new plan prefers a canary that has
+                    // not failed.
                     let may_retry = canaries < CANARIES_MAX
                         && Box::pin(self.is_canary_broken(
                             call,
@@ -188,8 +195,9 @@ impl Operations {
         Ok(self.propose(permit, command).await?.position)
     }
 
-    /// Plans from the local state, which saves a round trip to the leader if the plan does not
-    /// depend on that state.
+    /// Plans from this replica's state, which may be out of date. That saves a round trip to the
+    /// leader if the plan is [independent](Planned::is_independent) of that state. Otherwise, and
+    /// after an error, the replica catches up and plans again.
     async fn first_plan(
         &self,
         call: &Call,

@@ -1,8 +1,9 @@
 //! Carries a plan out one command at a time, while a replica without [`Feature::Plans`] may be in
 //! the cluster.
 //!
-//! New material for a stored refresh goes first, and the edits follow once it has minted. A replica
-//! that dies in between leaves the change half done, and the caller has to repeat it.
+//! A plan has commands that change a refresh, and *edits*, which change anything else. New material
+//! for a stored refresh goes first, and the edits follow once it has minted. A replica that fails
+//! in between leaves the change half done, and the caller has to repeat it.
 
 use evermint_core::command::{ApplyPlan, Command, Refusal, ReplaceMaterial};
 use evermint_core::id::Position;
@@ -20,7 +21,8 @@ use crate::operations::plan::Planned;
 use crate::operations::refresh::refreshes::{RotateRequest, RotationOutcome};
 
 impl Operations {
-    /// Returns the position of the last refresh, or without one that of the last edit.
+    /// Proposes the commands of `plan` one by one. Returns the position of the last command that
+    /// changes a refresh, or without one that of the last edit.
     pub(super) async fn commit_in_steps(
         &self,
         permit: &Permit,
@@ -36,6 +38,7 @@ impl Operations {
                 .collect();
         }
 
+        // Check all commands first, so that an unsupported one does not leave the change half done.
         let has = state.meta.feature_level;
         if let Some(needs) = plan
             .steps()
@@ -51,6 +54,8 @@ impl Operations {
             for step in std::mem::take(&mut plan.refreshes) {
                 refreshed = Some(self.propose(permit, step).await?.position);
             }
+
+            // Wait for the mints only if there are edits that depend on them.
             let awaited = if plan.edits.is_empty() {
                 &[]
             } else {
@@ -65,6 +70,7 @@ impl Operations {
                 }
             }
         } else if let Some(Command::UpdateProvider(update)) = plan.edits.first_mut() {
+            // Without a plan, the version check goes into the command that updates the provider.
             update.expected_version = plan.version;
         }
 
@@ -101,7 +107,8 @@ impl Operations {
     }
 }
 
-/// The command of release 0.1.1 with the same effect, if there is one.
+/// The command of release 0.1.1, which has no trials, with the same effect as `step`. Returns
+/// `step` itself if there is none.
 fn without_trial(state: &State, step: Command) -> Command {
     match step {
         Command::ReplaceGrant(replace) => Command::ConfigureRefresh(replace.configure),
@@ -110,6 +117,8 @@ fn without_trial(state: &State, step: Command) -> Command {
                 .credentials
                 .get(&amend.credential)
                 .and_then(|c| c.refresh.as_ref());
+
+            // `ReplaceMaterial` can only add or replace secrets, and set their expiry.
             let is_same = old.is_some_and(|old| {
                 let old = &old.config;
                 let new = &amend.config;

@@ -1,4 +1,10 @@
 //! Finds out what became of a committed change that a mint has to test.
+//!
+//! A change is identified by its position in the log. A new grant or strategy is tested as a
+//! *trial*, and a new client secret or scope as an *amendment*. An amendment is stored in the
+//! *client source*, the credential that has the OAuth client, and is tested by the mints of a
+//! *canary*. For a connector, these are its template and one user's connection. For a provider,
+//! both are the same credential.
 
 use evermint_core::credential::{Credential, Refresh};
 use evermint_core::id::{CredentialId, Position};
@@ -39,10 +45,12 @@ impl Operations {
         } else {
             Instant::now()
         };
-        let asked = planned.repeats.unwrap_or(position);
+
+        // If the same change was being tested already, its outcome counts.
+        let change_at = planned.repeats.unwrap_or(position);
 
         match self
-            .await_tests(&planned.command.awaits, asked, until)
+            .await_tests(&planned.command.awaits, change_at, until)
             .await
         {
             // A caller who does not wait reads the outcome from the status, however fast the issuer
@@ -52,11 +60,12 @@ impl Operations {
         }
     }
 
-    /// Waits for the mints that test the change at `asked`.
+    /// Waits for the mints of the `tested` credentials, which test the change at the position
+    /// `change_at`.
     pub(super) async fn await_tests(
         &self,
         tested: &[CredentialId],
-        asked: Position,
+        change_at: Position,
         until: Instant,
     ) -> TestOutcome {
         // A dry run never mints.
@@ -69,10 +78,10 @@ impl Operations {
                 .state()
                 .credentials
                 .get(id)
-                .is_some_and(|c| has_amendment(c, asked));
+                .is_some_and(|c| has_amendment(c, change_at));
             let decided = self.wait_for(until, |state| match state.credentials.get(id) {
-                Some(credential) if is_amendment => amendment_outcome(state, credential, asked),
-                Some(credential) => trial_outcome(credential, asked),
+                Some(credential) if is_amendment => amendment_outcome(state, credential, change_at),
+                Some(credential) => trial_outcome(credential, change_at),
                 None => Some(TestOutcome::Applied),
             });
 
@@ -90,21 +99,22 @@ pub(super) fn rejected(cause: &str) -> Error {
     error::new(Reason::MaterialRefused, message)
 }
 
-fn has_amendment(credential: &Credential, asked: Position) -> bool {
+fn has_amendment(credential: &Credential, change_at: Position) -> bool {
     credential
         .amendments()
         .iter()
-        .any(|amendment| amendment.asked == asked)
+        .any(|amendment| amendment.asked == change_at)
 }
 
 /// The outcome of a new grant, or of any change that is no pending amendment. `None` while it is
 /// open.
-fn trial_outcome(credential: &Credential, asked: Position) -> Option<TestOutcome> {
+fn trial_outcome(credential: &Credential, change_at: Position) -> Option<TestOutcome> {
     if credential.pending_change().is_some() && credential.amendments().is_empty() {
         return None;
     }
 
-    // These edits wait for the next mint that succeeds, however many fail before it.
+    // The plan's other commands can also wait for a mint that tests nothing. They apply with the
+    // next mint that succeeds, however many fail before it, so a failure leaves them pending.
     if credential.untested_edits().is_some() {
         let has_failed = credential.refresh.iter().any(|r| r.failures > 0);
         return (has_failed && credential.ticket().is_none()).then_some(TestOutcome::Pending);
@@ -115,7 +125,9 @@ fn trial_outcome(credential: &Credential, asked: Position) -> Option<TestOutcome
         .as_ref()
         .and_then(|refresh| refresh.rejected());
     Some(match rejected {
-        Some(rejected) if rejected.asked >= asked => TestOutcome::Rejected(rejected.cause.clone()),
+        Some(rejected) if rejected.asked >= change_at => {
+            TestOutcome::Rejected(rejected.cause.clone())
+        }
         Some(_) | None => TestOutcome::Applied,
     })
 }
@@ -124,9 +136,9 @@ fn trial_outcome(credential: &Credential, asked: Position) -> Option<TestOutcome
 fn amendment_outcome(
     state: &State,
     client_source: &Credential,
-    asked: Position,
+    change_at: Position,
 ) -> Option<TestOutcome> {
-    if has_amendment(client_source, asked) {
+    if has_amendment(client_source, change_at) {
         return is_stalled(state, client_source).then_some(TestOutcome::Pending);
     }
 
@@ -134,11 +146,13 @@ fn amendment_outcome(
     let rejected = refresh.and_then(Refresh::rejected);
     let applied = refresh.and_then(Refresh::last_amendment);
     Some(match (rejected, applied) {
-        (Some(rejected), _) if rejected.asked == asked => {
+        (Some(rejected), _) if rejected.asked == change_at => {
             TestOutcome::Rejected(rejected.cause.clone())
         }
         // A connector applies its amendments in order, so a later one may have followed already.
-        (_, Some((last, _))) if last == asked || (last > asked && client_source.is_template()) => {
+        (_, Some((last, _)))
+            if last == change_at || (last > change_at && client_source.is_template()) =>
+        {
             TestOutcome::Applied
         }
         _ => TestOutcome::Rejected("a later change has replaced it".to_owned()),

@@ -1,5 +1,8 @@
 //! Reads, lists, imports and rotates the connections of a connector. A connection holds the grant
 //! of one user.
+//!
+//! The connector's own credential, its *template*, has the configuration that each connection
+//! starts from. Refresh tokens are compared by their *fingerprints*, which are keyed hashes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -75,6 +78,9 @@ impl Operations {
         let state = self.state();
         let after = page.after.as_ref();
         let from = after.map_or(prefix, |after| prefix.max(after.as_str()));
+
+        // The page ends early after `SCAN_MAX` connections, so the next one continues after the
+        // last user that was examined, even if that user was not wanted.
         let mut items = Vec::new();
         let mut last = None;
         let mut next = None;
@@ -130,6 +136,7 @@ impl Operations {
         let state = self.replica.read(true).await?;
         let date = self.replica.date();
         let template = credential_of(&state, &connector)?;
+
         let mut fields = RequestValidator::default();
         let mut imported = Vec::new();
         let mut users_by_token = BTreeMap::new();
@@ -149,6 +156,7 @@ impl Operations {
                 grant.settings,
             );
             let config = self.connection_config(&connector, template, &settings)?;
+
             let token = &grant.refresh_token;
             let id = ProviderId(Uuid::new_v4().as_u128());
             let workspace = &connector.workspace;
@@ -165,9 +173,11 @@ impl Operations {
                 continue;
             }
 
-            let known = state
+            // A user who already has a grant keeps it, so the imported token would not be used, and
+            // it does not matter whether the cluster knows it.
+            let existing = state
                 .connection(connector.id, &grant.user)
-                .and_then(|known| state.sole_credential(known));
+                .and_then(|connection| state.sole_credential(connection));
             let problem = if matches!(LoginMaterial::parse(token), LoginMaterial::Code(_)) {
                 Some("is not a valid refresh token".to_owned())
             } else if users_by_token
@@ -175,7 +185,7 @@ impl Operations {
                 .is_some_and(|u| u != grant.user)
             {
                 Some("is the same as that of another user".to_owned())
-            } else if known.is_none_or(|known| known.is_failed_login()) {
+            } else if existing.is_none_or(|existing| existing.is_failed_login()) {
                 known_elsewhere(&state, workspace, &credential, &config, &fingerprints)
                     .map(|why| format!("is refused: {why}"))
             } else {
@@ -184,6 +194,7 @@ impl Operations {
             if let Some(problem) = problem {
                 fields.problem(format!("{field}.refresh_token"), problem);
             }
+
             plan.tokens.push((credential.clone(), fingerprints[0]));
             imported.push(ImportedGrant {
                 id,
@@ -196,6 +207,8 @@ impl Operations {
             });
         }
         fields.finish(|| Some(()))?;
+
+        // Only a plan can carry the fingerprints of the tokens, which the cluster then remembers.
         let mut command = Command::ImportConnections(ImportConnections {
             connector: connector.id,
             grants: imported,
@@ -204,6 +217,7 @@ impl Operations {
             plan.edits.push(command);
             command = Command::ApplyPlan(Box::new(plan));
         }
+
         let answer = self.try_propose(&permit, command).await?;
         let count = match answer.outcome? {
             Done::Imported(count) => count,

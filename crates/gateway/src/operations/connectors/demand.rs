@@ -2,6 +2,9 @@
 //!
 //! The connection of a user who is idle is not kept minted, so a read has to request its mint and
 //! wait for it. A read also brings forward the retry of a failed mint.
+//!
+//! A *reader* is a sandbox or client that asks for a token. The *backlog* consists of the mints
+//! that became due while the cluster was stopped or had no leader. Readers wait for those too.
 
 use std::collections::HashSet;
 use std::sync::{Arc, MutexGuard, PoisonError};
@@ -53,10 +56,14 @@ impl Operations {
         let parent = self.blocking_parent(credential);
         let credential = parent.as_deref().unwrap_or(credential);
         let refresh = credential.refresh.as_ref()?;
+
+        // Only connections, and credentials whose last mint has failed, mint on demand.
         if refresh.connector().is_none() && refresh.backoff.is_none() {
             return None;
         }
 
+        // A keep-alive that is due waits behind other mints at its issuer, until a reader asks for
+        // it. Any other mint is requested once the credential says that it is time.
         let now = self.replica.now();
         let keep_alive = credential.due().filter(|_| credential.is_keep_alive());
         let is_queued =
@@ -65,6 +72,7 @@ impl Operations {
             let from = credential.wanted_from().or(keep_alive.map(|(at, _)| at))?;
             return (now < from).then(|| from.since(now));
         }
+
         let id = credential.id.clone();
         let generation = credential.generation;
         // Concurrent readers on this replica share one proposal.
@@ -144,6 +152,7 @@ impl Operations {
         if sandbox.user.is_none() {
             return;
         }
+
         self.demand_all(sandbox.id);
         let state = self.state();
         let now = self.replica.now();
@@ -158,8 +167,9 @@ impl Operations {
         futures::future::join_all(waits).await;
     }
 
-    /// Waits until a credential has minted since it was `old`, as long as the next attempt is
-    /// [worth it](is_worth_waiting).
+    /// Waits until a credential has a newer token than in `old`, the version that the reader has
+    /// found, and requests its mint meanwhile. Gives up after [`MINT_WAIT`], without a leader, or
+    /// when the next attempt is not [worth waiting for](is_worth_waiting).
     pub(crate) async fn await_token(self: &Arc<Self>, old: &Credential) {
         let view = &self.replica.view;
         let until = Instant::now() + MINT_WAIT;
@@ -170,21 +180,21 @@ impl Operations {
         loop {
             let state = self.state();
             let credential = state.credentials.get(&old.id);
-            let waits = credential.filter(|c| is_worth_waiting(old, c, self.replica.now()));
+            let awaited = credential.filter(|c| is_worth_waiting(old, c, self.replica.now()));
             let left = until.saturating_duration_since(Instant::now());
             let has_time = !left.is_zero() && view.without_leader() < LEADER_WAIT;
-            let Some(credential) = waits else {
+            let Some(credential) = awaited else {
                 return;
             };
             if !has_time {
                 return;
             }
 
-            let again = self.demand(credential).unwrap_or(DEMAND_INTERVAL);
+            let next_demand = self.demand(credential).unwrap_or(DEMAND_INTERVAL);
             let next = Position(state.meta.position.0 + 1);
             drop(state);
             tokio::select! {
-                _ = view.reached(next, left.min(again).min(DEMAND_INTERVAL)) => {}
+                _ = view.reached(next, left.min(next_demand).min(DEMAND_INTERVAL)) => {}
                 () = &mut stopped => return,
             }
         }

@@ -54,6 +54,9 @@ impl Operations {
         let position = written.position;
 
         Ok(written.map(|is_deleted, state| {
+            // The deletion has opened a revocation, unless there is nothing to do. Report its cause
+            // if it leaves the grant valid, for example because another user has connected the same
+            // account.
             let revocation = state
                 .revocations_of(credential)
                 .find(|r| r.id.asked == position);
@@ -96,7 +99,9 @@ impl Operations {
         self.propose(permit, command).await
     }
 
-    /// The revocation endpoint of the profile, if the connection lacks it or its rules.
+    /// The connection's configuration as its profile would plan it today, if that has another
+    /// revocation endpoint or other rules for it than the stored one. A profile can gain these
+    /// after the user's login.
     fn newer_endpoint(
         &self,
         state: &State,
@@ -105,11 +110,13 @@ impl Operations {
     ) -> Option<RefreshConfig> {
         let stored = &credential.refresh.as_ref()?.config;
         let connector = state.providers.get(&credential.connector()?)?;
+
         // An editor's profile must not send stored secrets to a new place.
         let found = self
             .profile_of(connector)
             .filter(|found| found.is_platform_wide())?;
         let spec = found.profile().spec_of(credential)?;
+
         let mut settings = connector.config.clone();
         settings.extend(connection.user_settings());
         let mut material = spec.placed_in(&stored.token_url);
@@ -119,10 +126,11 @@ impl Operations {
             revoke_url: stored.revoke_url.clone(),
             ..RefreshRequest::default()
         };
-        let own = found.profile().plan(spec, &settings, request).config;
-        let is_newer = own.token_url == stored.token_url
-            && !own.revoke_url.is_empty()
-            && (&own.revoke_url, own.revocation) != (&stored.revoke_url, stored.revocation);
-        (is_newer && state.has(Feature::RevocationRetries)).then_some(own)
+        let current = found.profile().plan(spec, &settings, request).config;
+
+        let is_newer = current.token_url == stored.token_url
+            && !current.revoke_url.is_empty()
+            && (&current.revoke_url, current.revocation) != (&stored.revoke_url, stored.revocation);
+        (is_newer && state.has(Feature::RevocationRetries)).then_some(current)
     }
 }

@@ -1,4 +1,11 @@
 //! The logins of a connector's users: their links, and the confirmation by the app.
+//!
+//! The app creates a link for one user, whose browser opens it and signs in at the issuer. The
+//! browser then returns to the app with a *confirmation*, which the app passes back together with
+//! the user from its own session. Only then does the authorization code go to the user's
+//! connection, whose next mint exchanges it. Until then, the login's data is stored as a `Pending`.
+//! A *tenant* consists of the settings, such as a subdomain, that select a user's endpoints at the
+//! issuer.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -41,7 +48,7 @@ const OTHER_LOGIN_WAIT: Duration = Duration::from_secs(5);
 pub(crate) struct LinkRequest {
     pub(crate) return_to: Option<Url>,
     pub(crate) ttl: Option<Duration>,
-    /// Besides those of the connector.
+    /// The scopes to request in addition to those of the connector.
     pub(crate) scopes: Vec<String>,
     pub(crate) settings: Settings,
     pub(crate) shows_page: bool,
@@ -57,14 +64,18 @@ impl Operations {
         user: UserId,
         request: LinkRequest,
     ) -> Result<(Link, bool), Error> {
+        // Check the caller first. Then catch up and read the connector again, because a return
+        // address may have been removed a moment ago.
         self.permitted_connector(call, named, Role::Editor).await?;
-        // A return address may have been removed a moment ago.
         self.replica.catch_up().await?;
         let (permit, connector) = self.permitted_connector(call, named, Role::Editor).await?;
         let connector =
             Box::pin(self.with_registered_client(call, &permit, connector, &user)).await?;
 
         let mut pending = self.pending_user_login(call, &connector, user, &request)?;
+
+        // The return address has to be one that the connector lists. If it lists none yet, an
+        // operator's link adds the first one, but a client's link cannot.
         let listed = &settings_of(&connector)?.return_to;
         let is_operator = !matches!(call.caller, Caller::Client(_));
         let mut is_added = false;
@@ -113,6 +124,8 @@ impl Operations {
             found.as_ref().map(CatalogEntry::profile),
             connector,
         );
+
+        // The settings: those of the link, on top of those of the user's connection.
         let mut fields = RequestValidator::default();
         let mut given = request.settings.clone();
         for name in request.settings.keys().filter(|name| rules.is_fixed(name)) {
@@ -127,6 +140,8 @@ impl Operations {
         let known = rules.check(&mut fields, "config", known, given);
         let tenant = fields.finish(|| Some(rules.tenant(&known)))?;
 
+        // The additional scopes: those of the link, and those of earlier links that the user has
+        // granted.
         let mut added = request.scopes.clone();
         if let Some(refresh) = connection.and_then(|c| state.sole_credential(c)?.refresh.as_ref()) {
             let refused = refresh.missing_scopes(&[]);
@@ -144,6 +159,7 @@ impl Operations {
                 "must have 1 to 8192 bytes, with those of the user's earlier links",
             ));
         }
+
         let mut planned = self.stored_login_plan(call, connector, tenant.clone())?;
         let scopes = &mut planned.login.scopes;
         let more = added.iter().flat_map(Scopes::words).map(str::to_owned);
@@ -155,6 +171,9 @@ impl Operations {
             user,
         };
         let mut pending = self.pending(&planned, target, known)?;
+
+        // Unless the request asks for the start page, an app's link shows it only to link previews.
+        // An operator's link also shows it to a browser that does not come from a web page.
         let start = match call.caller {
             _ if request.shows_page => StartPage::Always,
             Caller::Client(_) => StartPage::ForPreviews,
@@ -170,14 +189,16 @@ impl Operations {
         Ok(pending)
     }
 
-    /// The plan of a connector's login as it is stored.
+    /// Plans a login at the stored connector without changing it, to get the login page, the scopes
+    /// and the token endpoint for `tenant`.
     pub(super) fn stored_login_plan(
         &self,
         call: &Call,
         connector: &Provider,
         tenant: Settings,
     ) -> Result<Planned, Error> {
-        // Whoever has configured the connector was allowed to.
+        // Plan without the caller's roles, which a client does not have. The configuration was
+        // authorized when it was stored, and this plan is never committed.
         let configurer = Call {
             caller: Caller::Anyone,
             ..call.clone()
@@ -243,10 +264,12 @@ impl Operations {
         let name = &connector.name;
         let pending = self.end_login(&permit, workspace, name, confirmation, is_expected);
         let pending = pending.await?;
-        if !matches!(&pending.target, Target::Connection { user: own, .. } if *own == user) {
+        if !matches!(&pending.target, Target::Connection { user: invited, .. } if *invited == user)
+        {
             let message = "the link was made for another user, so the login was discarded; create a link for this user";
             return Err(error::new(Reason::WrongUser, message));
         }
+
         let until = Instant::now() + OTHER_LOGIN_WAIT;
         let (credential, position) = loop {
             let (credential, command) = self.connect_command(&connector, &user, &pending)?;
@@ -267,7 +290,8 @@ impl Operations {
 
         let outcome = self.await_login(&credential, position).await;
         if outcome.is_err() && self.state().has(Feature::ConnectionCleanup) {
-            // The next link could not tell any more that the issuer has deleted the client.
+            // The failed connection may be the only sign that the issuer has deleted a dynamically
+            // registered client. So register a new one now, before the connection is removed.
             drop(Box::pin(self.with_registered_client(call, &permit, connector, &user)).await);
 
             // If this is lost, the user's next login or import replaces the connection.
@@ -305,7 +329,8 @@ impl Operations {
             key: template.id.key.clone(),
         };
 
-        // The operator may have chosen one tenant since the link was made.
+        // The code must go to the endpoint for which the link was made. That may no longer be the
+        // user's endpoint, for example if the operator has since set one tenant for all users.
         let found = self.profile_of(connector);
         let rules = UserSettings::for_connector(
             &state,
@@ -315,11 +340,16 @@ impl Operations {
         let at_link =
             self.connection_config(connector, template, &rules.tenant(&pending.choices.tenant))?;
         pending.check_client(Some(&at_link))?;
+
+        // The stored configuration also uses the settings that the issuer's redirect has brought.
         let settings = &pending.deferred.values.known;
         let mut config = self.connection_config(connector, template, settings)?;
         if let Some(scope) = config.material.get_mut(LOGIN_SCOPE) {
             *scope = pending.scopes.join(" ");
         }
+
+        // The code takes the place of the refresh token. If the connection has a working refresh
+        // token, the login has to yield a new one.
         let code = Secret::from(pending.code.as_str());
         let mut secrets = BTreeMap::from([(REFRESH_TOKEN.to_owned(), code)]);
         let working = state
@@ -334,6 +364,7 @@ impl Operations {
             &mut secrets,
             stored.iter().any(has_refresh_token),
         );
+
         let granted = Granted {
             scopes: Scopes::new(&pending.scopes),
             added: pending.choices.added.clone(),

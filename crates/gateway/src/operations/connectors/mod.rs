@@ -66,7 +66,8 @@ impl Operations {
         };
         let id = connector.id;
 
-        // Otherwise the users would lose their grants, and the connector would stay.
+        // Leave the connections alone while the connector is in use. Its deletion is then refused
+        // below, and the users would have lost their grants for nothing.
         if let ConnectionPolicy::Delete { keeps_grants } = connections
             && !is_used(&state, id)
         {
@@ -103,6 +104,7 @@ impl Operations {
                 break;
             }
             match results.into_iter().find_map(Result::err) {
+                // Too many revocations are running. Wait for some of them to finish.
                 Some(full) if full.reason == Reason::TooMany => {
                     tokio::time::sleep(RETRY_EVERY).await
                 }

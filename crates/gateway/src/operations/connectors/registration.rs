@@ -1,5 +1,9 @@
 //! Registers a connector's client again after its issuer has deleted it, as MCP issuers do with
 //! dynamic clients.
+//!
+//! A *dynamic client* is an OAuth client that Evermint has registered at the issuer by itself (RFC
+//! 7591). When a login link is created, and a connection has failed with `invalid_client`, the
+//! issuer is asked whether the client is really gone.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -46,7 +50,8 @@ impl Operations {
             return Ok(connector);
         };
 
-        // The caller chooses nothing of this change, so it needs no role beyond that for a link.
+        // The caller chooses nothing of this change, so it is planned without the caller's roles.
+        // The permit for the link is enough.
         let configurer = Call {
             caller: Caller::Anyone,
             ..call.clone()

@@ -1,8 +1,9 @@
 //! The settings that differ between the users of a connector, such as the subdomain of their
 //! tenant.
 //!
-//! A link or an import gives these settings, and they can select the endpoints of the user's
-//! connection.
+//! A login link or an import gives these settings. There are two kinds. Those of the `Tenancy` fill
+//! the token endpoint, and the connector has left them open for its users. The others are values
+//! that a login would take from the issuer's response, such as the URL of an instance.
 
 use std::collections::BTreeMap;
 
@@ -46,7 +47,7 @@ enum InvalidSetting {
     TooLong { max: usize },
     #[error(transparent)]
     WrongFormat(#[from] template::FormatError),
-    /// A login would not accept it from the issuer either.
+    /// The value is outside the bounds that the profile sets for it when it comes from the issuer.
     #[error("is refused: {0}")]
     Refused(#[from] RefusedValue),
 }
@@ -148,6 +149,7 @@ impl<'a> UserSettings<'a> {
             return Ok((key.name.clone(), value));
         }
 
+        // Any other setting has to be one that a login finds, and gets the same checks.
         let wanted = self.profile.and_then(|profile| {
             let key = profile.config.iter().find(|key| key.is_called(name))?;
             let specs = profile.credentials.iter().flat_map(|c| &c.refresh);
@@ -160,7 +162,8 @@ impl<'a> UserSettings<'a> {
         let wanted = wanted.ok_or(InvalidSetting::Unknown)?;
         let value = wanted.setting(&[value])?;
 
-        // Without a new value, it is that of the connector.
+        // `setting` returns `None` if the value equals the connector's, which is then stored for
+        // the user too.
         let from_connector = || {
             Some(
                 self.profile?
@@ -176,12 +179,12 @@ impl<'a> UserSettings<'a> {
     /// Whether the operator has chosen this setting for all users.
     pub(super) fn is_fixed(&self, name: &str) -> bool {
         let mut keys = self.profile.iter().flat_map(|profile| &profile.config);
-        let own = &self.connector.config;
+        let settings = &self.connector.config;
         keys.any(|key| {
             key.is_called(name)
-                && own
+                && settings
                     .iter()
-                    .any(|(own, value)| key.is_called(own) && !value.is_empty())
+                    .any(|(stored, value)| key.is_called(stored) && !value.is_empty())
         })
     }
 
@@ -194,8 +197,8 @@ impl<'a> UserSettings<'a> {
 }
 
 impl Operations {
-    /// The configuration of a connection with these settings, which can select the issuer's tenant
-    /// or region.
+    /// The configuration of a connection: that of the connector's `template`, with the endpoints
+    /// that the user's `settings` select, for example by a tenant or a region.
     pub(super) fn connection_config(
         &self,
         connector: &Provider,
@@ -212,10 +215,12 @@ impl Operations {
         {
             let mut merged = connector.config.clone();
             merged.extend(settings.clone());
-            let own = found.profile().plan_with(spec, &config, &merged).config;
-            if !own.token_url.is_empty() && own.token_url != config.token_url {
-                (config.token_url, config.revoke_url) = (own.token_url, own.revoke_url);
-                config.fixed_urls = own.fixed_urls;
+            let of_user = found.profile().plan_with(spec, &config, &merged).config;
+            if !of_user.token_url.is_empty() && of_user.token_url != config.token_url {
+                (config.token_url, config.revoke_url) = (of_user.token_url, of_user.revoke_url);
+                config.fixed_urls = of_user.fixed_urls;
+
+                // Only built-in profiles and those of the platform can allow endpoints.
                 config.fixed_urls.retain(|_| found.is_platform_wide());
             }
         }

@@ -31,6 +31,8 @@ impl App {
     /// Finds the app of a login. `None` for the login of an operator, and if no connector or
     /// several match the id.
     pub(crate) fn for_login(state: &State, login: LoginId) -> Option<Self> {
+        // The shift drops the random half, and leaves the smallest id that begins with the
+        // connector's bits.
         let first = u128::from(login.random) << OMITTED_BITS;
         let matching = state
             .providers
@@ -45,7 +47,7 @@ impl App {
         let home = addresses.find_map(|url| Url::parse(url).ok()?.join("/").ok());
         let name = match connector.app_name.as_str() {
             "" => home.as_ref().and_then(Url::domain).unwrap_or(name.as_str()),
-            own => own,
+            configured => configured,
         };
         Some(Self {
             name: name.to_owned(),

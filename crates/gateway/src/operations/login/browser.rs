@@ -2,6 +2,11 @@
 //!
 //! A browser proves with a cookie that it has opened the link. If an answer is lost, the same
 //! browser gets it again; any other one is refused.
+//!
+//! Each step is authorized by a `StepToken`: first the link, then the OAuth `state`. The token
+//! gives the key that decrypts the login's content (`Pending`), and that key gives the token for
+//! the next step. The last token is the *confirmation*, which the browser takes to the app or the
+//! operator.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -43,7 +48,8 @@ pub(crate) enum Opening {
     Start(Invitation),
 }
 
-/// What a link asks for. Previews get it, so it does not name the user.
+/// The content of the start page. The link previews of chat programs get that page too, so it does
+/// not name the user.
 pub(crate) struct Invitation {
     pub(crate) target: Name,
     /// The host of the login page.
@@ -70,23 +76,28 @@ impl Operations {
 
     /// The URL of a page for browsers.
     pub(crate) fn page_url(&self, page: &str) -> Result<String, Error> {
-        let own = || {
+        let loopback_address = || {
             let state = self.state();
             let address = &state.replicas.get(&self.replica.id())?.api_address;
             is_loopback(&Url::parse(address).ok()?).then(|| address.clone())
         };
-        let public = self.login.public_url.clone().or_else(own).ok_or_else(|| {
-            let message = "the replica has no address for logins; set login.public_url to the \
+        let public = self
+            .login
+            .public_url
+            .clone()
+            .or_else(loopback_address)
+            .ok_or_else(|| {
+                let message = "the replica has no address for logins; set login.public_url to the \
                            https URL at which browsers reach its API";
-            error::new(Reason::NoPublicUrl, message)
-        })?;
+                error::new(Reason::NoPublicUrl, message)
+            })?;
         Ok([public.trim_end_matches('/'), PAGES, page].concat())
     }
 
     /// Opens a link in the browser whose cookie is `browser`, and returns the issuer's page.
     ///
-    /// `stops_at` is the least [`StartPage`] setting for which this request gets the start page
-    /// instead.
+    /// The request gets the start page instead if the link's own [`StartPage`] is at least
+    /// `stops_at`. With `None`, it never does.
     pub(crate) async fn open_link(
         &self,
         link: &StepToken,
@@ -149,7 +160,8 @@ impl Operations {
             );
         };
 
-        // The error of another issuer is not shown either.
+        // Check the issuer before anything else, so that not even an error from another issuer is
+        // shown.
         let issuer = ExpectedIssuer {
             id: pending.issuer.clone(),
             sends_iss: pending.requires_iss,
@@ -291,6 +303,8 @@ fn ending(login: &Login, pending: &Pending, result: LoginResult) -> Result<Endin
         LoginResult::Confirmation(confirmation) => ("confirmation", confirmation),
         LoginResult::IssuerError(code) => ("error", code),
     };
+
+    // Keep the query of the return address, except for the parameters that are set here.
     let given = parse(address)?;
     let mut url = parse(address)?;
     let reserved = [kind, "confirmation", "error"];

@@ -1,5 +1,9 @@
 //! The login of an operator for a provider. Nothing of the provider changes before the operator has
 //! confirmed it.
+//!
+//! In a *local* login, the caller, such as the command line, receives the issuer's redirect itself
+//! and passes the code on. In a *hosted* login, the cluster receives it: the operator gets a link,
+//! and later confirms the result.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -25,7 +29,8 @@ use crate::operations::{Operations, Written};
 /// Where the login of an operator ends.
 pub(crate) struct ReturnTo {
     pub(crate) url: Url,
-    /// The console of this process has named its own address.
+    /// Whether the address is that of this process's console, which need not be listed in the
+    /// settings.
     pub(crate) is_own: bool,
 }
 
@@ -69,7 +74,9 @@ impl Operations {
                 .return_to
                 .iter()
                 .filter_map(|text| Url::parse(text).ok());
-            if !is_loopback(url) && !listed.any(|own| without_query(&own) == without_query(url)) {
+            if !is_loopback(url)
+                && !listed.any(|allowed| without_query(&allowed) == without_query(url))
+            {
                 let problem = "must be on loopback, or one of the replica's login.return_to";
                 return Err(error::invalid_field("return_to", problem));
             }
@@ -132,8 +139,9 @@ impl Operations {
         change.credentials.insert(REFRESH_TOKEN.to_owned(), code);
         (change.mode, change.deferred) = (Mode::Login, Some(pending.deferred.clone()));
 
-        // The code is for the endpoint of this version. Only values of its redirect can select
-        // another one.
+        // The code was checked against the token endpoint of this version, so refuse the change if
+        // the provider has another version by then. No stored provider has version 0. Only the
+        // values from the issuer's redirect may still select another endpoint.
         change.expected_version = Some(if login.is_new {
             0
         } else {
@@ -147,16 +155,19 @@ impl Operations {
             Verification::new(Probe::Never, Wait::Never),
         ))
         .await?;
+
         let is_pending = self.await_login(&refresh.id, written.position).await;
         if is_pending.is_err() && login.is_new {
-            // As after a local login, no provider stays, unless somebody has begun to use it.
+            // A failed local login leaves no provider behind, so delete the one that this login has
+            // created. It stays if its refresh has been replaced since, or if something uses it,
+            // which makes the deletion fail.
             let id = login.provider.id;
-            let has_failed = self
+            let has_this_login = self
                 .state()
                 .credentials
                 .get(&refresh.id)
                 .is_some_and(|c| c.refresh.iter().any(|r| r.epoch.0 == written.position.0));
-            if has_failed {
+            if has_this_login {
                 drop(
                     self.propose(&permit, Command::DeleteProvider(DeleteProvider { id }))
                         .await,

@@ -57,7 +57,7 @@ pub(crate) struct Pending {
     /// The only accepted `iss`, if it is known.
     pub(super) issuer: Option<String>,
     pub(super) requires_iss: bool,
-    /// The endpoint and the client for which the code is issued.
+    /// The token endpoint and the client id for which the code is issued.
     pub(super) client: (String, String),
     pub(crate) scopes: Vec<String>,
     /// The days after which the issuer ends a login.
@@ -85,10 +85,11 @@ impl LinkChoices {
     }
 }
 
-/// When a link shows a page with a button, in place of the redirect to the issuer. Each includes
-/// those before it.
+/// Which requests for a link get a start page with a button, instead of the redirect to the issuer
+/// that uses the link up. Each variant includes those before it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) enum StartPage {
+    /// Only the programs that fetch a preview of the link, such as chat apps.
     #[default]
     ForPreviews,
     /// Also in a browser that does not come from a web page.
@@ -208,7 +209,8 @@ pub(crate) struct Link {
 }
 
 impl Operations {
-    /// The content of a new login. It keeps the `known` settings that it does not find again.
+    /// Builds the content of a new login from its plan. `known` are the user's settings before the
+    /// login, which stay unless it finds new values.
     pub(crate) fn pending(
         &self,
         planned: &Planned,
@@ -226,13 +228,15 @@ impl Operations {
             error::invalid_field(&entry("config", setting::PAGE), &problem.to_string())
         })?;
 
-        // The page's own query has priority.
+        // A parameter in the URL of the page takes precedence over the profile's, except for
+        // `scope`.
         parameters.retain(|name, _| name == "scope" || page.query_pairs().all(|(n, _)| n != *name));
         page.query_pairs_mut()
             .append_pair("response_type", "code")
             .append_pair("client_id", &client.1)
             .append_pair("redirect_uri", &redirect_uri)
             .extend_pairs(parameters);
+
         let mut settings = planned.provider.config.clone();
         settings.extend(known.clone());
         let found = self.profile_of(&planned.provider);
@@ -279,8 +283,8 @@ impl Operations {
         let token = StepToken {
             id: LoginId {
                 link_ends_at: self.replica.now() + ttl.unwrap_or(LINK_TTL),
-                // The text of a token then begins with a letter, so no command line takes it for an
-                // option.
+                // With the highest bit cleared, the text of a token begins with a letter, so no
+                // command line takes it for an option.
                 random: app::tag_with_connector(u32::from_be_bytes(*random()?) >> 1, provider.id),
             },
             secret: random()?,
@@ -394,6 +398,9 @@ fn outcome(
     let Some(refresh) = credential.and_then(|c| c.refresh.as_ref()) else {
         return Some(Err(LoginFailure::Deleted));
     };
+
+    // The epoch of a refresh is the position of the command that stored it. The login's refresh is
+    // still on trial beside a working grant, has been dropped, or is the current one.
     if refresh
         .trial()
         .is_some_and(|trial| trial.refresh.epoch.0 == position.0)

@@ -1,5 +1,8 @@
 //! The input of the planner: a requested change of a provider or connector, in the same form for
 //! every API method.
+//!
+//! A *declaration* comes from a file of `evermint apply`, and describes the whole object. Other
+//! requests name only the fields that they change.
 
 use std::collections::BTreeMap;
 
@@ -89,7 +92,8 @@ pub(crate) struct ProviderChange {
     pub(crate) deferred: Option<DeferredLogin>,
     /// The issuer's response, if the code of the login has been exchanged already.
     pub(crate) exchanged: Option<FinishedLogin>,
-    /// The problems of the first refresh that its decoding has found.
+    /// The errors that were found while the first refresh was decoded. They are reported together
+    /// with those that the planner finds.
     pub(crate) problems: RequestValidator,
 }
 
@@ -163,6 +167,7 @@ pub(crate) struct ConnectorChange {
     pub(crate) connect_url: Option<String>,
     /// 0 for the default.
     pub(crate) keep_alive_ms: Option<u64>,
+    /// Restarts the mints of the connections that a restore has stopped.
     pub(crate) resume: bool,
     /// The issuer has just registered the client of this change.
     pub(crate) is_registration: bool,

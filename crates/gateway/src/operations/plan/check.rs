@@ -1,4 +1,8 @@
 //! Checks a new refresh configuration and completes it from the provider's profile.
+//!
+//! The input is a `RefreshRequest`, and the result a `Plan`: the configuration to store, with its
+//! secrets. The profile's *specification* for the strategy supplies defaults and endpoints. The
+//! strategy's own checks are in the minter, which the planner reaches through `ports.policy`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,7 +34,9 @@ pub(super) enum RefreshToken {
 }
 
 impl Planner<'_> {
-    /// Checks a refresh configuration.
+    /// Checks and completes a request, whose stored secrets the caller has already filled in.
+    /// Problems go to `validator`. Returns `None` if the profile has no specification for the
+    /// request.
     pub(super) fn check_refresh(
         &self,
         validator: &mut RequestValidator,
@@ -44,6 +50,8 @@ impl Planner<'_> {
             validator.problem("credential_key", "must not be empty");
         }
 
+        // Without a named strategy, take the profile's best one for the identity, or else its first
+        // one.
         let usual = || profile?.strategies(key.as_ref()).first().copied();
         let keyless = || {
             Some(
@@ -62,16 +70,19 @@ impl Planner<'_> {
             validator.problem("strategy", "must not be empty");
         }
 
-        let alone = strategy.filter(|s| RefreshRequest::needs_no_profile(*s));
-        let spec = match alone {
+        let without_profile = strategy.filter(|s| RefreshRequest::needs_no_profile(*s));
+        let spec = match without_profile {
             Some(_) => None,
             None => refresh_spec(validator, provider, profile, key.as_ref(), strategy),
         };
 
         let request =
             self.sort_by_secrecy(validator, spec.map(|(_, spec)| spec), strategy, request);
+
+        // A connector can leave settings to its users. Dummy values stand in for them during the
+        // checks, and are turned back into placeholders at the end.
         let tenancy = self.tenancy(provider, &request.material);
-        let mut plan = match (alone, spec) {
+        let mut plan = match (without_profile, spec) {
             (Some(strategy), _) => request.without_profile(strategy),
             (None, Some((profile, spec))) => {
                 profile.plan(spec, &tenancy.completed(&provider.config), request)
@@ -88,10 +99,10 @@ impl Planner<'_> {
         }
 
         // A profile cannot demand scopes of a credential that has minted without any.
-        let known = self
+        let stored = self
             .credentials()
             .filter(|c| Some(&c.id.key) == key.as_ref());
-        if known
+        if stored
             .flat_map(|c| &c.refresh)
             .any(|r| r.last_mint_at.is_some() && r.config.scopes.is_empty())
         {
@@ -114,6 +125,7 @@ impl Planner<'_> {
             plan.config.fixed_urls.clear();
         }
 
+        // Commands and token files are limited to certain workspaces. `None` lifts that limit.
         let workspace = (!self.permissions.spans_workspaces).then_some(&provider.workspace);
         let mut plan = self.check_plan(validator, workspace, plan, token);
         tenancy.leave_open(&mut plan.config);
@@ -184,6 +196,7 @@ impl Planner<'_> {
     ) -> Plan {
         let policy = &self.ports.policy;
         let strategy = plan.config.strategy;
+
         // Material that only fills a URL template, or has no use, is not passed to the strategy.
         plan.config
             .material
@@ -198,14 +211,16 @@ impl Planner<'_> {
                 .push(FieldError::new(key_command::FORMAT, problem));
         }
 
-        let waits = token == RefreshToken::Optional
+        let awaits_login = token == RefreshToken::Optional
             && strategy.consumes_material()
             && !plan.secrets.contains_key(REFRESH_TOKEN);
-        let is_waived = |error: &FieldError| waits && error.field == REFRESH_TOKEN;
+        let is_waived = |error: &FieldError| awaits_login && error.field == REFRESH_TOKEN;
         plan.errors.retain(|error| !is_waived(error));
 
         let reported: BTreeSet<String> = plan.errors.iter().map(|e| e.field.clone()).collect();
-        // Missing material also leaves the URL empty that it would fill.
+
+        // Leave out the errors that only follow from a reported one. Missing material also leaves
+        // the URL empty that it would fill, and `client_auth` may need the missing client secret.
         let has_no_url = !reported.is_empty() && plan.config.token_url.is_empty();
         let is_reported = |field: &str| {
             reported.contains(field)

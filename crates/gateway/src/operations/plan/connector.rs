@@ -1,5 +1,9 @@
-//! Plans what only connectors have. Their template is never minted, so the connection of one user
-//! tests a new client secret while all others keep the stored one.
+//! Plans what only connectors have.
+//!
+//! A connector's one credential, its *template*, holds the OAuth client and is never minted. A
+//! changed client is therefore stored as a pending *amendment*, which the connection of one user, a
+//! *canary*, tests while all others keep the stored client. A *tenancy* lists the settings, such as
+//! a subdomain, that a connector leaves to its users.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -63,8 +67,9 @@ impl Planner<'_> {
             && let Some(spec) = profile.refresh_spec(Some(&new.id.key), new.plan.config.strategy)
         {
             merged.provider.config.extend(change.tenant.clone());
-            let own = profile.plan_with(spec, &new.plan.config, &merged.provider.config);
-            (new.plan.config.token_url, new.plan.login) = (own.config.token_url, own.login);
+            let of_tenant = profile.plan_with(spec, &new.plan.config, &merged.provider.config);
+            (new.plan.config.token_url, new.plan.login) =
+                (of_tenant.config.token_url, of_tenant.login);
         }
         merged
     }
@@ -98,7 +103,8 @@ impl Planner<'_> {
             connector.app_name.clone_from(name);
         }
 
-        // A keep-alive of 0 asks for the default, which depends on the issuer.
+        // A keep-alive of 0 asks for the default: three quarters of the time after which the issuer
+        // expires an unused login, if the profile knows that.
         let spec = refreshes.first().and_then(|new| {
             self.profile?
                 .refresh_spec(Some(&new.id.key), new.plan.config.strategy)
@@ -134,6 +140,8 @@ impl Planner<'_> {
             return Err(error::internal("a connector has the settings of one"));
         };
 
+        // Find out whether the OAuth client changes. Giving the stored client again also counts if
+        // that *withdraws* a pending amendment.
         let mut new_client = None;
         let mut withdraws = false;
         if let Some(new) = refreshes.first() {
@@ -147,15 +155,17 @@ impl Planner<'_> {
             };
 
             let mut changed = self.compare(old, new, changes);
-            let is_same = old.config.has_client_of(&new.plan.config)
+            let has_same_material = old.config.has_client_of(&new.plan.config)
                 && old.config.following(&new.plan.config).material == old.config.material;
-            let is_stored = is_same && changed.is_empty();
-            withdraws = is_stored && self.withdraws(template, new, changes);
-            if withdraws || !is_stored {
+            let is_stored_client = has_same_material && changed.is_empty();
+            withdraws = is_stored_client && self.withdraws(template, new, changes);
+            if withdraws || !is_stored_client {
                 changed.extend(contested_secrets(template, new));
                 new_client = Some((template, new, changed));
             }
         }
+
+        // A declaration that changes nothing needs no command.
         if self.intent.unchanged == Unchanged::Skipped && changes.fields.is_empty() {
             return Ok(steps);
         }
@@ -205,6 +215,8 @@ impl Planner<'_> {
                 *repeats = self.repeated_amendment(template, new)?;
             }
         }
+
+        // If the same amendment is being tested already, the caller only waits for that test.
         if repeats.is_none() {
             command
                 .refreshes
@@ -230,8 +242,8 @@ impl Planner<'_> {
             && self.state.canary_of(&template.id).is_some()
     }
 
-    /// The connections that are most likely to mint, best first. Without any, a wrong secret cuts
-    /// nobody off.
+    /// The connections that should test a changed client: those most likely to mint, best first. If
+    /// there are none, the change applies without a test.
     fn canaries(&self, connector: &Provider) -> Result<Vec<(&Credential, &Refresh)>, Error> {
         if self.change.skip_check || !self.state.has(Feature::Plans) {
             return Ok(Vec::new());
@@ -249,8 +261,11 @@ impl Planner<'_> {
                     is_fit.then_some((credential, refresh))
                 }),
         );
+
+        // The best candidate is sorted last.
         candidates.sort_by_key(|(credential, refresh)| {
-            // A test that is still running in place is replaced.
+            // Prefer the connection that `test_in_place` has used for an earlier change, so that
+            // this change replaces that test.
             let is_testing = credential.waiting().is_some();
             (
                 is_ready(credential, refresh),

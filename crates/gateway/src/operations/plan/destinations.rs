@@ -1,5 +1,10 @@
 //! Finds the [destinations](evermint_core::destinations) that changed settings add, and protects
 //! the credentials that routes use.
+//!
+//! A *destination* is a host and path to which agents may send a credential. Removing a setting can
+//! add one: without its base URL, a model gateway's key could go to the vendor, from which it was
+//! *withheld* before. A request has to ask for that explicitly. A `Draft` is a copy of the provider
+//! and its routes, on which changes are tried out.
 
 use evermint_core::command::Command;
 use evermint_core::destinations::{
@@ -82,11 +87,13 @@ impl Planner<'_> {
         );
         let by_omission = after.changes_since(&with_settings_of(&restored).destinations());
         let unasked = distinct(by_omission.iter().flat_map(|omitted| {
-            let own = pairs.iter().filter(|pair| pair.key == omitted.key);
-            own.flat_map(|pair| &pair.added)
+            let of_key = pairs.iter().filter(|pair| pair.key == omitted.key);
+            of_key
+                .flat_map(|pair| &pair.added)
                 .filter(|binding| omitted.added.contains(binding))
         }));
         if !unasked.is_empty() {
+            // Suggest allowing the vendor only if the omission would release a withheld key to it.
             let mut keys = stored.credentials.iter();
             let is_released = keys.any(|key| before.withholds(key) && !after.withholds(key));
             let remedy = if !is_released || !after.can_suggest_vendor() {
@@ -135,9 +142,8 @@ impl Planner<'_> {
     /// Checks that the routes can do without the `removed` credentials, and warns about those that
     /// are affected. Returns the commands that move routes to one of the `remaining` credentials.
     ///
-    /// # Errors
-    /// If the request deletes by name what a route needs. A declaration only gets a warning, because
-    /// its files may change the route too.
+    /// If the request deletes by name what a route needs. A declaration from `evermint apply` only
+    /// gets a warning, because its files may change the route too.
     pub(super) fn move_routes(
         &self,
         provider: &Provider,
@@ -145,7 +151,8 @@ impl Planner<'_> {
         remaining: &[CredentialKey],
         steps: &mut Steps,
     ) -> Result<Vec<Command>, Error> {
-        // A command that waits for a mint would undo the changes that the route gets meanwhile.
+        // If the plan may have to wait for a mint, no successor is chosen for a route. The delayed
+        // command would undo the changes that the route gets meanwhile.
         let may_wait =
             !steps.refreshes.is_empty() || self.credentials().any(|c| c.waiting().is_some());
 
@@ -161,8 +168,10 @@ impl Planner<'_> {
                     provider.credentials.as_slice(),
                     remaining,
                 ) {
-                    // `apply` moves the route itself if one step exchanges the only credential. A
-                    // refresh creates its credential only after the old one is gone.
+                    // The route names no credential, and the provider exchanges its only one. The
+                    // state machine moves the route by itself if a single command does that. But a
+                    // refresh creates its credential only after the old one is gone, so the route
+                    // has to be set again.
                     successor = Some(only);
                     if steps.refreshes.iter().any(|new| new.id.key == *only) {
                         commands.push(set_route_command(route.clone()));

@@ -1,5 +1,8 @@
 //! Describes a change as a list of fields with their old and new values, and marks those that widen
 //! access.
+//!
+//! A change *widens* access if it may let somebody do more than before, or sends tokens to another
+//! place. `widening.rs` decides that for each field.
 
 use std::collections::BTreeMap;
 

@@ -1,10 +1,17 @@
-//! Chooses the command that stores a refresh without losing what works (guarantee G13).
+//! Chooses the command that stores a refresh without losing a working grant (guarantee G13 in
+//! `docs/internals/invariants.md`).
 //!
 //! | the refresh token is | command |
 //! | --- | --- |
 //! | not given, the stored one, or a spent one | [`AmendRefresh`]: the stored token stays |
 //! | another one | [`ReplaceGrant`]: it has to mint first |
 //! | not used by the strategy | [`AmendRefresh`] if working material is replaced at the same issuer, so that the new one stays pending during an outage; otherwise [`ReplaceGrant`] |
+//!
+//! Here, `old` is the stored refresh and `new` the planned one, whose `plan` has its configuration
+//! and secrets. It has the *same request* if a mint would send the same to the issuer, so that at
+//! most the timing differs. It is *moved* if it sends its secrets to another endpoint. *Edits* are
+//! the other commands of the same change, which wait if a mint has to test the refresh. A
+//! *declaration* comes from a file of `evermint apply`, and a *patch* changes single fields.
 
 use std::collections::BTreeSet;
 
@@ -33,7 +40,8 @@ use crate::operations::secrets::Secrets;
 /// How the refresh token of a plan relates to the stored one.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Token {
-    /// The caller gave none, or nothing that the issuer has to see.
+    /// The caller gave none, or the change has nothing new that would have to be probed at the
+    /// issuer.
     Kept,
     /// The caller gave the stored one.
     Stored,
@@ -64,7 +72,12 @@ impl Planner<'_> {
         })
     }
 
-    /// Reserves the refresh token of a new grant, or lets an app without one wait for its login.
+    /// Adds the fingerprint of the new refresh token to `command`, so that no other credential can
+    /// have the same token, and returns that fingerprint. An OAuth app without a token is instead
+    /// marked as waiting for its login.
+    ///
+    /// # Errors
+    /// If another credential has or had the token.
     pub(super) fn claim_token(
         &self,
         provider: &Provider,
@@ -112,6 +125,7 @@ impl Planner<'_> {
             return Ok(None);
         };
 
+        // The same refresh is already on trial, so only wait for that test.
         if let Some(trial) = old.trial()
             && self.is_stored_in(&credential.with_trial(trial), new)?
         {
@@ -121,6 +135,8 @@ impl Planner<'_> {
         }
 
         new.token = self.classify_token(credential, old, new)?;
+
+        // A spent token stands for the stored one, which must not go to another endpoint.
         if new.is_moved && new.token == Token::Spent {
             return Err(moved(REFRESH_TOKEN));
         }
@@ -130,16 +146,17 @@ impl Planner<'_> {
         }
 
         let earlier_fields = changes.fields.len();
-        let secrets = self.compare(old, new, changes);
+        let changed_secrets = self.compare(old, new, changes);
         let config = &new.plan.config;
-        let is_same_request = secrets.is_empty() && old.config.with_timing_of(config) == *config;
+        let is_same_request =
+            changed_secrets.is_empty() && old.config.with_timing_of(config) == *config;
 
         // Edits must not wait for somebody else's amendment, which may be rejected.
         if !is_same_request || old.pending().is_none() {
             command.awaits.push(new.id.clone());
         }
-        if let Some(asked) = self.repeated_amendment(credential, new)? {
-            return Ok(Some(asked));
+        if let Some(position) = self.repeated_amendment(credential, new)? {
+            return Ok(Some(position));
         }
 
         let withdraws = is_same_request && self.withdraws(credential, new, changes);
@@ -154,37 +171,43 @@ impl Planner<'_> {
                 .push(format!("an earlier change of {} {fate}", new.id.key));
         }
 
+        // A declaration that changes nothing about this refresh needs no command.
         if self.intent.unchanged == Unchanged::Skipped && changes.fields.len() == earlier_fields {
             new.token = Token::Kept;
             return Ok(None);
         }
+
         let is_tested = !is_same_request && self.is_tested(credential, old, new, command);
         if is_tested {
             command.tested.push(new.id.clone());
         }
 
-        // A complete configuration starts anew, whatever it changes.
+        // The refresh is amended, and not replaced, if its grant stays or if only its timing
+        // changes. The latter does not apply to a request that configures the refresh with all of
+        // its secrets, which starts anew.
         let is_complete = self.intent.omitted == Omitted::KeptIfNeeded
             && new.kept.is_empty()
             && !new.plan.secrets.is_empty();
-        let is_timing = is_same_request
+        let changes_only_timing = is_same_request
             && *old.config != *config
             && !is_complete
             && self.state.has(Feature::GrantTrials);
+
+        // A refresh without a grant is also amended if the change needs a test, or withdraws a
+        // pending one. Supplying its stored material again normally replaces it, so that it mints
+        // anew, unless a mint is awaited anyway.
         let has_minted = credential.value.is_some();
-        // Without a grant, the stored material mints anew when it is supplied again, unless a mint
-        // is awaited anyway.
         let awaits_mint = old.failures > 0 || old.pending().is_some();
         let is_repeated = is_same_request && self.intent.is_patch() && has_minted && awaits_mint;
         let keeps_client =
             self.is_amendable_without_grant(old, new) && (is_tested || is_repeated || withdraws);
-        if !(keeps_grant || keeps_client || is_timing) {
+        if !(keeps_grant || keeps_client || changes_only_timing) {
             self.replace(provider, Some(old), new, command)?;
             return Ok(None);
         }
 
         // Supplying the stored material again is a way to retry after the issuer has refused it.
-        let mut amend = self.amend(old, new, secrets)?;
+        let mut amend = self.amend(old, new, changed_secrets)?;
         amend.withdraws = withdraws;
         amend.retries |= keeps_client && is_repeated && !withdraws && !is_accepted(old);
 
@@ -208,8 +231,8 @@ impl Planner<'_> {
             && self.state.has(Feature::PendingAmendments)
     }
 
-    /// Whether a request for the stored material takes a pending amendment back, which then counts
-    /// as a change.
+    /// Whether a request for the stored material withdraws a pending amendment. If so, this adds
+    /// the withdrawal to `changes`.
     ///
     /// It does if it names a secret that the amendment would replace, or if it is a declaration of
     /// another configuration.
@@ -244,12 +267,12 @@ impl Planner<'_> {
         credential: &Credential,
         new: &PlannedRefresh,
     ) -> Result<Option<Position>, Error> {
-        let asked = credential
+        let position = credential
             .amendments()
             .last()
             .map(|amendment| amendment.asked);
-        match asked.and_then(|asked| credential.amended(asked)) {
-            Some(amended) if self.is_stored_in(&amended, new)? => Ok(asked),
+        match position.and_then(|position| credential.amended(position)) {
+            Some(amended) if self.is_stored_in(&amended, new)? => Ok(position),
             Some(_) | None => Ok(None),
         }
     }
@@ -266,8 +289,9 @@ impl Planner<'_> {
         Ok(differing(&self.sealer.open_material(credential)?, &new.plan.secrets).is_empty())
     }
 
-    /// The command that keeps the grant. It writes only the `changed` secrets, because a mint can
-    /// replace the others.
+    /// Builds the command that keeps the grant. `changed` names the secrets that differ from the
+    /// stored ones, including those that are removed. Only these are written, because a mint may
+    /// replace the others meanwhile.
     fn amend(
         &self,
         old: &Refresh,
@@ -337,6 +361,8 @@ impl Planner<'_> {
         let Some(given) = new.refresh_token() else {
             return Ok(Token::New);
         };
+
+        // The token is an item of its own, or part of gcloud's credential file.
         let source = if new.plan.secrets.contains_key(REFRESH_TOKEN) {
             REFRESH_TOKEN
         } else {
@@ -365,8 +391,9 @@ impl Planner<'_> {
         })
     }
 
-    /// Whether new material has to mint first, also without a grant at stake: the stored one works,
-    /// or its token would get the settings that come with the new one.
+    /// Whether new material has to mint before it replaces the stored material, even if there is no
+    /// grant to protect. That is so if the stored material works, or if the change has edits that
+    /// would otherwise apply to the current token.
     fn is_tested(
         &self,
         credential: &Credential,
@@ -376,20 +403,29 @@ impl Planner<'_> {
     ) -> bool {
         let has_edits = !command.edits.is_empty();
         let config = &new.plan.config;
-        let mints =
+
+        // A test needs a mint that can replace the current value. An operator who gives an expiry
+        // confirms that value instead, and a trial cannot add outputs.
+        let can_be_tested =
             !(config.strategy.is_pushed() || old.config.strategy.is_pushed() || new.lacks_login())
                 && new.plan.expires_at.is_none()
                 && (config.outputs.is_empty() || config.outputs == old.config.outputs);
+
+        // A value that is newer than the epoch was minted by the stored refresh.
         let is_at_stake = credential
             .value
             .iter()
             .any(|value| has_edits || (value.position.0 > old.epoch.0 && is_accepted(old)));
 
         // While edits wait for the first value of the stored refresh, that is no fallback.
-        mints && is_at_stake && !self.change.skip_check && credential.untested_edits().is_none()
+        can_be_tested
+            && is_at_stake
+            && !self.change.skip_check
+            && credential.untested_edits().is_none()
     }
 
-    /// Adds what differs from the stored refresh. Returns the names of the secrets among it.
+    /// Adds the fields and secrets that differ from the stored refresh to `changes`. Returns the
+    /// names of those secrets.
     pub(super) fn compare(
         &self,
         old: &Refresh,
@@ -399,7 +435,8 @@ impl Planner<'_> {
         let field = format!("refresh.{}", new.id.key);
         let given = &new.plan.secrets;
 
-        // Which endpoints a profile allows is not a setting.
+        // Ignore the fields that only the profile decides. The strategy is compared separately, by
+        // its name.
         let settings = |config: &RefreshConfig| RefreshConfig {
             fixed_urls: BTreeSet::new(),
             strategy: old.config.strategy,
@@ -429,7 +466,8 @@ impl Planner<'_> {
     }
 }
 
-/// Gives a plan the stored refresh token in place of a known one.
+/// Puts the stored refresh token into a plan that keeps its grant, in place of the token that the
+/// caller has given.
 fn keep_grant(
     old: &Refresh,
     PlannedRefresh {
@@ -439,7 +477,8 @@ fn keep_grant(
         ..
     }: &mut PlannedRefresh,
 ) {
-    // A file contains the client, too. With a spent token or in another form, it says nothing new.
+    // gcloud's credential file contains the client as well as the token. If its token is spent, or
+    // only one of the two refreshes has such a file, all of the stored material stays.
     let has_file = plan.secrets.contains_key(USER_FILE);
     if has_file != stored.contains_key(USER_FILE) || (has_file && *token == Token::Spent) {
         plan.config.material.clone_from(&old.config.material);
@@ -453,6 +492,8 @@ fn keep_grant(
             .get(REFRESH_TOKEN)
             .map(|token| (name(), token.clone())),
     );
+
+    // An expiry that came with a spent token does not apply to the stored one.
     if *token == Token::Spent {
         let ends = &mut plan.config.material_ends;
         ends.remove(REFRESH_TOKEN);
@@ -497,8 +538,8 @@ pub(crate) fn has_refresh_token(secrets: &Secrets) -> bool {
         .is_some_and(|token| !matches!(LoginMaterial::parse(&token), LoginMaterial::AccessToken(_)))
 }
 
-/// Why `credential` must not get the token with these fingerprints. Says nothing about other
-/// workspaces.
+/// Explains why `credential` must not get the refresh token with these fingerprints: another
+/// credential has or had it. `None` if it may. The text names nothing from other workspaces.
 pub(crate) fn known_elsewhere(
     state: &State,
     workspace: &Workspace,

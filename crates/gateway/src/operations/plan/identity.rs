@@ -1,7 +1,10 @@
 //! Plans keyless refreshes, which authenticate with an identity of the host or of the cluster
 //! instead of a stored key.
 //!
-//! Such a refresh gets a subject, which the issuer's trust policy names (guarantee G24).
+//! The *proof* of a refresh is what it authenticates with: a key, the host's identity or the
+//! cluster's. When the proof changes, the material of the old one is dropped. A keyless refresh
+//! also gets a *subject*, the name by which the issuer's trust policy recognizes it (guarantee G24
+//! in `docs/internals/invariants.md`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,8 +32,8 @@ const IDENTITY_MATERIAL: [&str; 5] = [
 ];
 
 impl Planner<'_> {
-    /// The identity that the change names. The setting `identity` is an ordinary one if the profile
-    /// declares it.
+    /// The identity that the change selects, in its first refresh or with the setting `identity`.
+    /// If the profile declares a setting of that name, it is an ordinary one.
     pub(super) fn asked_identity(&self) -> Option<Identity> {
         let in_refresh = self
             .change
@@ -49,9 +52,11 @@ impl Planner<'_> {
             .any(|key| key.is_called(name))
     }
 
-    /// Completes a request for an identity with its credential, which is the minted one if there is
-    /// any.
+    /// Creates a refresh request if the change selects an identity, or edits the material of a
+    /// keyless refresh. Unless the request names a credential, it is for the provider's first one
+    /// that has a refresh.
     pub(super) fn ask_for_identity(&self, request: &mut Option<RefreshRequest>) {
+        // A declaration from `evermint apply` does not build on the stored refresh.
         let minted = match self.intent.omitted {
             Omitted::Removed => None,
             Omitted::Kept | Omitted::KeptIfNeeded => self
@@ -59,6 +64,8 @@ impl Planner<'_> {
                 .find_map(|c| Some((c, &c.refresh.as_ref()?.config))),
         };
 
+        // The change sets or deletes material of the stored keyless refresh, or supplies a key for
+        // it.
         let is_edited = minted.is_some_and(|(_, config)| {
             let mut names = self.change.config.keys().chain(&self.change.delete_config);
             config.identity().is_some()
@@ -72,8 +79,9 @@ impl Planner<'_> {
         }
     }
 
-    /// What stays of a stored refresh when a change goes from a key to an identity, between
-    /// identities, or back.
+    /// Removes the old proof from `stored`, the request that describes the refresh of the
+    /// credential `base`, if the change goes from a key to an identity, between identities, or back
+    /// to a key. `spec` is the profile's specification of that refresh.
     pub(super) fn without_former_proof(
         &self,
         base: &Credential,
@@ -87,11 +95,14 @@ impl Planner<'_> {
             .refreshes
             .iter()
             .flat_map(|r| r.secrets.keys().chain(r.material.keys()));
+
+        // Names such as `client_secret` are the proof only in the client credentials grant.
         let is_client = stored.strategy == Some(Strategy::OAuth2ClientCredentials);
         let is_proof =
             |name: &str| REPLACED.contains(&name) && (is_client || !name.starts_with("client_"));
 
-        // A key can be for another strategy, as an access key of AWS is.
+        // Find the specification for a key that the change supplies, trying the current one first.
+        // The key can be for another strategy, as an access key of AWS is.
         let specs = || {
             self.profile
                 .iter()
@@ -108,7 +119,8 @@ impl Planner<'_> {
             return stored;
         }
 
-        // For a host, these two name something else.
+        // With a host's identity, `client_id` and `audience` mean something else than with other
+        // proofs, so they do not carry over.
         let has_host = [old, new].contains(&Some(Identity::Host));
         let stays = |name: &str| {
             !(is_proof(name)
@@ -183,6 +195,7 @@ impl Planner<'_> {
             .ok_or_else(unsupported)?;
         request.key = request.key.take().or(credential.env_vars.first().cloned());
 
+        // What the strategy takes becomes material, unless the profile declares it as a setting.
         for (given, value) in std::mem::take(settings) {
             let name = declared_name(Some(spec), &given);
             if !self.is_setting(&given)
@@ -199,6 +212,7 @@ impl Planner<'_> {
     /// Refuses a key beside an identity, which would be served to sandboxes or would select another
     /// strategy.
     pub(super) fn check_no_key(&self, sorted: &Sorted) -> Result<(), Error> {
+        // Sorting drops the identity from the refresh if a key has selected another strategy.
         let is_lost = !sorted
             .refresh
             .iter()
@@ -226,7 +240,8 @@ impl Planner<'_> {
             .any(|m| m.is_called(name) && REPLACED.contains(&m.name.as_str()))
     }
 
-    /// Gives a refresh with an identity its subject. Returns why it may not use the identity.
+    /// Gives a refresh with an identity its subject. Returns the problem if it may not use that
+    /// identity, and `None` if it may or has no identity.
     pub(super) fn assign_subject(
         &self,
         provider: &Provider,
@@ -235,15 +250,16 @@ impl Planner<'_> {
         let identity = Identity::from_material(&config.material)
             .filter(|_| !RefreshRequest::needs_no_profile(config.strategy))?;
 
-        // Trusts name the subject, so it outlasts a rename.
-        let kept = self
+        // Trust policies name the subject, so a stored one outlasts a rename of the provider. One
+        // that was stored for the host's identity is not carried over to the cluster's.
+        let cluster_subject = self
             .credentials()
             .find_map(|c| c.refresh.as_ref()?.config.cluster_subject());
         let host_subject = self
             .credentials()
             .find_map(|c| c.refresh.as_ref()?.config.subject.as_deref())
             .filter(|_| identity == Identity::Host);
-        let subject = kept
+        let subject = cluster_subject
             .or(host_subject)
             .cloned()
             .unwrap_or_else(|| IdentitySubject {
@@ -265,10 +281,11 @@ impl Planner<'_> {
                 "cluster is not allowed in this workspace; {remedy}"
             ));
         }
-        if kept.is_some() {
+        if cluster_subject.is_some() {
             return None;
         }
 
+        // A new subject must not be one that a renamed provider still has.
         let mut others = self.state.using(identity);
         let (existing, _) =
             others.find(|(_, refresh)| refresh.config.cluster_subject() == Some(&subject))?;
@@ -278,8 +295,8 @@ impl Planner<'_> {
         ))
     }
 
-    /// Whether the change decides what an identity is used for. Its author needs no secret to get
-    /// the tokens.
+    /// Whether the change creates a keyless refresh, or changes more of one than its timing. That
+    /// needs a higher role, because its author gets tokens without having any secret.
     pub(super) fn changes_identity(&self, refreshes: &[PlannedRefresh]) -> bool {
         refreshes
             .iter()
@@ -293,6 +310,9 @@ impl Planner<'_> {
                 let is_same = old.is_some_and(|old| {
                     old.config.with_timing_of(&new.plan.config) == new.plan.config
                 });
+
+                // The secrets are unchanged if the plan has only kept ones, and keeps all that are
+                // stored.
                 !is_same
                     || new.kept.len() != new.plan.secrets.len()
                     || new.kept.len() != new.stored.len()

@@ -53,13 +53,17 @@ fn to_pem(public: &mut BTreeMap<String, String>, secrets: &mut BTreeMap<String, 
             continue;
         };
         secrets.insert(name.to_owned(), Secret::from(key.pem().as_str()));
+
+        // Put the certificate that belongs to the key first.
         let bundle = public.get_mut(CERTIFICATE).filter(|_| name == CLIENT_KEY);
         if let Some(bundle) = bundle
             && let Ok(all) = certificates(bundle.as_bytes())
         {
             *bundle = certificates_pem(&leaf_first(all, Some(&key)));
         }
-        // The other algorithms follow from the key.
+
+        // PEM has no place for the id and the algorithm of a JWK, so they become material. Only an
+        // RSA key has a choice of algorithms, and RS256 is its default.
         let is_choice = |name: &String| name != "RS256" && name.starts_with(['R', 'P']);
         for (field, value) in [(id, key.id), (algorithm, key.algorithm.filter(is_choice))] {
             if let (Some(value), false) = (value, secrets.contains_key(field)) {

@@ -1,4 +1,9 @@
 //! Plans a user's login, and keeps its page and its token endpoint at one issuer.
+//!
+//! The *page* is the URL at which the user signs in: the issuer's authorization endpoint, or its
+//! endpoint for the device flow. It comes from the profile, unless a setting of the provider
+//! replaces it. A login can also *look up* values, such as the id of a tenant, which are stored as
+//! settings. In a *hosted* login, the cluster receives the issuer's redirect.
 
 use std::collections::BTreeMap;
 
@@ -90,16 +95,18 @@ impl Planner<'_> {
         }
     }
 
-    /// The page for the flow of this login: a `setting`, or one of the profile's `own` two.
+    /// The page for the flow of this login: the one in the provider's settings, which `setting`
+    /// looks up, or else the profile's. `of_profile` has the profile's pages in the order of
+    /// [`PAGES`].
     fn page<'p>(
         &self,
         setting: impl Fn(&str) -> Option<&'p String>,
-        own: [&'p String; 2],
+        of_profile: [&'p String; 2],
     ) -> Result<&'p String, Error> {
         let flow = usize::from(self.change.is_on_device);
         let name = PAGES[flow];
         let place = ["", " on another device"][flow];
-        let page = setting(name).unwrap_or(own[flow]);
+        let page = setting(name).unwrap_or(of_profile[flow]);
         if !page.is_empty() {
             return Ok(page);
         }
@@ -111,7 +118,9 @@ impl Planner<'_> {
         Err(error::invalid_field(&entry("config", name), &problem))
     }
 
-    /// Finds the values that a login looks for, and adds what the issuer has answered to its code.
+    /// Finds the values that a login has to look up. If its code has been exchanged already, this
+    /// also adds the issuer's response: the new material to the refresh, and the values to the
+    /// settings.
     pub(super) fn add_login_values(&self, merged: Merged) -> Result<Requested, Error> {
         let Merged {
             mut provider,
@@ -126,6 +135,7 @@ impl Planner<'_> {
         };
         let lookups = self.lookups(catalog_entry, &provider, new);
 
+        // A login that yields only an access token must not replace a working refresh token.
         let known = self.state.credentials.get(&new.id);
         let needs_refresh_token =
             known.is_some_and(|c| c.has_accepted_grant()) && has_refresh_token(&new.stored);
@@ -195,6 +205,8 @@ impl Planner<'_> {
                 .any(|name| self.is_same_setting(name, &wanted.setting))
         });
 
+        // These APIs receive the new access token. They are allowed without an entry in the
+        // replicas' configuration only if a built-in or platform profile decides their host.
         let mut api_urls = Vec::new();
         for wanted in &wanted {
             if catalog_entry.is_platform_wide()
@@ -209,7 +221,8 @@ impl Planner<'_> {
 
     /// Refuses a change after which the code from one issuer's page would go to the token endpoint
     /// of another ([RFC 9700 §4.4](https://www.rfc-editor.org/rfc/rfc9700#section-4.4)). If the
-    /// provider moves, it returns the settings that describe the old issuer.
+    /// token endpoint moves to another issuer, it returns the names of the settings that describe
+    /// the old one, which the caller removes.
     pub(super) fn check_issuer(&self, requested: &Requested) -> Result<Vec<&'static str>, Error> {
         let Requested {
             provider,
@@ -237,21 +250,22 @@ impl Planner<'_> {
             .or(old.trial().map(|trial| &*trial.refresh.config))
             .map_or(old_url, |new| &new.token_url);
 
-        let own_page = self
+        // The old issuer consists of the origins of the stored pages and the stored token endpoint.
+        let profile_page = self
             .profile
             .and_then(|p| Some(&p.spec_of(credential)?.authorization_endpoint));
         let old_pages = PAGES.iter().filter_map(|name| stored.config.get(*name));
         let old_pages: Vec<_> = old_pages
-            .chain(own_page.filter(|page| !page.is_empty()))
+            .chain(profile_page.filter(|page| !page.is_empty()))
             .collect();
-        let is_old = |url: &str| {
+        let is_at_old_issuer = |url: &str| {
             old_pages
                 .iter()
                 .chain([&old_url])
                 .any(|old| is_same_origin(old, url))
         };
 
-        let has_moved = !is_old(url);
+        let has_moved = !is_at_old_issuer(url);
         let mut stale = Vec::new();
         if has_moved && new.is_some() {
             stale.extend(
@@ -270,12 +284,13 @@ impl Planner<'_> {
             return Ok(stale);
         }
 
+        // The page and the token endpoint have to move together.
         for name in PAGES {
             let Some(page) = change.config.get(name) else {
                 continue;
             };
             let only_endpoint_moves = has_moved && is_same_origin(page, old_url);
-            let only_page_moves = !has_moved && !old_pages.is_empty() && !is_old(page);
+            let only_page_moves = !has_moved && !old_pages.is_empty() && !is_at_old_issuer(page);
             if only_endpoint_moves || only_page_moves {
                 let remedy = if provider.is_plain() {
                     "log in with both it and --token-url"
@@ -318,6 +333,8 @@ impl Planner<'_> {
                 login.scopes = login_scopes(&provider, new, spec)?;
                 login.lifetime_days = spec.login_lifetime_days;
 
+                // Some issuers need the scopes of the login in later requests too, and their
+                // profiles declare this material.
                 let material = &mut new.plan.config.material;
                 material.remove(LOGIN_SCOPE);
                 if !login.scopes.is_empty() && spec.material.iter().any(|m| m.name == LOGIN_SCOPE) {
@@ -341,12 +358,12 @@ impl Planner<'_> {
     }
 
     fn login_page(&self, provider: &Provider, new: &PlannedRefresh) -> Result<String, Error> {
-        let own = &new.plan.login;
-        let own = [
-            &own.authorization_endpoint,
-            &own.device_authorization_endpoint,
+        let login = &new.plan.login;
+        let of_profile = [
+            &login.authorization_endpoint,
+            &login.device_authorization_endpoint,
         ];
-        let page = self.page(|name| provider.config.get(name), own)?;
+        let page = self.page(|name| provider.config.get(name), of_profile)?;
 
         if provider.is_connector() {
             web_address(page).map_err(|problem| {
@@ -364,7 +381,7 @@ fn login_scopes(
     spec: &RefreshSpec,
 ) -> Result<Vec<String>, Error> {
     let scopes = match provider.config.get(setting::SCOPES) {
-        Some(own) => own.split_whitespace().map(str::to_owned).collect(),
+        Some(given) => given.split_whitespace().map(str::to_owned).collect(),
         None => new.plan.login.scopes.clone(),
     };
     if scopes.is_empty() && spec.scopes_required {

@@ -46,15 +46,15 @@ impl LongLived {
         }
 
         if is_json_object(text) {
-            let has = |name: &str| text.contains(&format!("\"{name}\""));
+            let has_field = |name: &str| text.contains(&format!("\"{name}\""));
             // `d` is the private part of a key as a JWK (RFC 7517).
-            if has("private_key") || has("kty") && has("d") {
+            if has_field("private_key") || has_field("kty") && has_field("d") {
                 return Some(Self::PrivateKey);
             }
-            if has("refresh_token") {
+            if has_field("refresh_token") {
                 return Some(Self::RefreshToken);
             }
-            return has("client_secret").then_some(Self::ClientSecret);
+            return has_field("client_secret").then_some(Self::ClientSecret);
         }
 
         let is_plain = text
@@ -123,8 +123,9 @@ impl LongLived {
         all.to_vec()
     }
 
-    /// The type that mints with it if the provider's own type does not. `None` if the value only
-    /// looks like a long-lived secret for a profile that can mint with it.
+    /// The built-in profile to suggest if the provider's own cannot mint with this secret. `None`
+    /// for the keys of AWS and IBM, which count as long-lived secrets only if the provider's own
+    /// profile can mint with them.
     fn other_type(self) -> Option<&'static str> {
         match self {
             Self::GoogleFile(_) => Some("google-cloud"),
@@ -142,13 +143,13 @@ impl LongLived {
         profile: Option<&Profile>,
         catalog: &Catalog,
     ) -> Option<Suggestion> {
-        let own = profile.and_then(|profile| Some((profile, self.minting_spec(profile)?)));
+        let of_provider = profile.and_then(|profile| Some((profile, self.minting_spec(profile)?)));
         let other = || {
             let id = ProfileId::new(self.other_type()?).ok()?;
             let profile = catalog.builtin_named(&id)?.as_ref();
             Some((profile, self.minting_spec(profile)?))
         };
-        let (profile, (spec, material)) = own.or_else(other)?;
+        let (profile, (spec, material)) = of_provider.or_else(other)?;
 
         let mut command = suggest!("provider create {} --type {}", name, profile.id);
         for needed in &spec.material {
@@ -269,6 +270,7 @@ pub(crate) fn public_text(field: &str, value: String) -> Result<String, FieldErr
         return Err(FieldError::new(field, problem));
     }
     let found = match LongLived::recognize(&value) {
+        // These two are recognized only by their shape, and the id of an AWS key is no secret.
         None | Some(LongLived::AwsKey | LongLived::IbmApiKey) => return Ok(value),
         Some(found) => found,
     };

@@ -1,5 +1,9 @@
 //! Sorts the values for a provider: material that mints a credential becomes part of its refresh;
 //! other values are static credentials or plain settings.
+//!
+//! An operator gives only names with values. The profile decides which of them are material, and
+//! lets an item of material have several names. One value can also be a JSON file that contains
+//! several items, such as Google's credential file.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -72,13 +76,16 @@ impl Sorted {
         sorted
     }
 
+    /// Finds the refresh that the given names suggest, and moves its material out of the static
+    /// credentials and the settings.
     fn take_material(&mut self, validator: &mut RequestValidator, profile: &Profile) {
         let request = self.refresh.clone().unwrap_or_default();
         let file = self.google_file(profile);
         let names = self.settings.keys().chain(request.material_names());
         let strategy = file.or(request.strategy);
 
-        // The refresh token may be stored, or come with a login.
+        // Count the refresh token as given for a strategy that has one, because it may be stored,
+        // or come with a login.
         let token = strategy
             .filter(|s| s.has_long_lived_grant())
             .map(|_| REFRESH_TOKEN);
@@ -219,8 +226,8 @@ impl<'p> RequestMaterial<'p> {
             .collect()
     }
 
-    /// Adds a value for every item that has its name. It replaces an earlier value, and the
-    /// contents of a file replace earlier items with those names.
+    /// Adds `value` for every item of material that is called `name`, in place of an earlier value.
+    /// `field` is the map of the request that it came from, and `end` is its expiry.
     fn put(
         &mut self,
         validator: &mut RequestValidator,
@@ -228,6 +235,7 @@ impl<'p> RequestMaterial<'p> {
         value: &str,
         end: Option<CalendarMs>,
     ) {
+        // No profile declares the second client secret, so the loop below would not find it.
         if name == client_secrets::NEXT {
             self.sources.insert(client_secrets::NEXT, name.to_owned());
             self.set_expiry(name, end);
@@ -244,6 +252,9 @@ impl<'p> RequestMaterial<'p> {
                 let problem = format_args!("is the same as {other}; give one of them");
                 validator.problem(entry(field, name), problem);
             }
+
+            // A JSON value either has a field for the item, or is a file that the item holds as a
+            // whole. The fields of such a file replace the separate items with their names.
             let part = find(&json, &item.name);
             if let (None, Some(fields)) = (part, json.as_object()) {
                 for held in fields.keys() {
@@ -296,7 +307,7 @@ impl<'p> RequestMaterial<'p> {
         }
     }
 
-    /// Returns the request, with the items that only a file contains.
+    /// Returns the request. Items that were not given by name are filled in from the given files.
     fn finish(mut self) -> RefreshRequest {
         let spec = self.spec;
         let files = std::mem::take(&mut self.files);

@@ -1,6 +1,7 @@
 //! Refuses a static credential whose name is another spelling of secret material that the provider
-//! mints with. Such a value would replace nothing, and would be served to every reader. A name that
-//! resembles other material of its type only gets a warning.
+//! mints with, such as `clientSecret` for `client_secret`. Such a value would replace nothing, and
+//! would be served to every reader. A name that resembles other material of its type only gets a
+//! warning.
 
 use std::collections::BTreeMap;
 
@@ -101,8 +102,9 @@ impl Planner<'_> {
     }
 }
 
-/// Whether a copy of a stored provider could be refused for the name of its static credential `key`.
-/// The copy can be in any workspace, so any prefix counts.
+/// Whether an export of a stored provider needs `allow_long_lived`, because applying it could be
+/// refused for the name of the static credential `key`. The export can be applied in any workspace,
+/// so any text before the provider's name counts as a prefix.
 pub(crate) fn needs_permission(state: &State, provider: &Provider, key: &CredentialKey) -> bool {
     let mut used = UsedMaterial::default();
     for credential in state.credentials_of(provider) {
@@ -136,7 +138,8 @@ impl UsedMaterial {
         }
     }
 
-    /// The longest name is the best match: `client_secret_next` rather than `client_secret`.
+    /// The material of which `given` is a spelling, with a credential that is minted with it. The
+    /// longest name is the best match: `client_secret_next` rather than `client_secret`.
     fn spelled_as(&self, given: &str, provider: &Provider) -> Option<(&String, &CredentialKey)> {
         let similar = self
             .0
@@ -173,6 +176,7 @@ fn is_spelling_of(given: &str, material: &str, provider: &Provider) -> bool {
         .any(is_close)
 }
 
+/// A name in lower case, without separators.
 fn fold(name: &str) -> String {
     name.replace(|c: char| !c.is_ascii_alphanumeric(), "")
         .to_ascii_lowercase()

@@ -1,11 +1,16 @@
-//! The planner, which turns a requested [`ProviderChange`] of a provider or a connector into a [`Planned`]
-//! command or a refusal.
+//! The planner, which turns a requested [`ProviderChange`] of a provider or a connector into a
+//! [`Planned`] command or a refusal.
 //!
 //! Planning is pure: it reads no clock, sends nothing and writes nothing. [`commit`](super::commit)
 //! does those things, and plans again if the state has changed meanwhile.
 //!
 //! Start reading at `Planner::plan`, which runs the stages in order. Most other files of this
 //! module add the methods for one subject to `Planner`.
+//!
+//! A *declaration* is a change from a file of `evermint apply`, which describes the whole object. A
+//! *patch* changes single fields of an existing one. The planned command consists of commands that
+//! change a refresh, and of *edits*, which change anything else. If a mint has to test a changed
+//! refresh, the edits wait for it.
 
 pub(crate) mod change;
 mod check;
@@ -79,7 +84,8 @@ pub(crate) struct Planned {
     /// With the name, the settings and the labels that it is going to have.
     pub(crate) provider: Provider,
     pub(crate) is_new: bool,
-    /// Whether the command is right also if the state was out of date.
+    /// Whether the command is correct even if it was planned from an outdated state. The replica
+    /// then need not catch up with the leader first.
     pub(crate) is_independent: bool,
     /// The role that the change needs in its workspace.
     pub(crate) role: Role,
@@ -127,7 +133,9 @@ struct Planner<'a> {
     ports: &'a Ports,
     sealer: Sealer<'a>,
     change: &'a ProviderChange,
+    /// How the change relates to what is stored, according to its mode.
     intent: Intent,
+    /// The provider or connector before the change; `None` if the change creates it.
     stored: Option<&'a Provider>,
     /// The provider's profile, with the scope in which it was found.
     catalog_entry: Option<&'a CatalogEntry>,
@@ -215,7 +223,8 @@ fn find<'s>(
         Kind::Provider
     };
 
-    // A declaration keeps its former name in the file after it was renamed.
+    // A file still lists the former name after the rename was applied. Once an object has the new
+    // name, the former one is ignored.
     let is_renamed = target == Target::Either && named(&subject.name).is_some();
     let name = match &change.former_name {
         Some(former) if !is_renamed => former,
@@ -242,6 +251,7 @@ fn find<'s>(
 }
 
 impl<'a> Planner<'a> {
+    /// Runs all stages. `provider` is the stored object under its requested name, or an empty one.
     fn plan(&self, provider: Provider) -> Result<Planned, Error> {
         let removals = self.removals();
         let (merged, values) = self.merge(provider, &removals)?;
@@ -282,7 +292,8 @@ impl<'a> Planner<'a> {
             )?,
         };
 
-        // The settings that a login finds are not the caller's choice.
+        // Sending a stored credential to a further host takes an editor, unless a login causes it:
+        // the settings that a login finds are not the caller's choice.
         let servers = self.plan_servers(&provider, &login, &mut steps)?;
         let moves_key = servers.adds_destination && self.intent.login.is_none();
         if moves_key {
@@ -391,12 +402,16 @@ impl<'a> Planner<'a> {
         Ok(changes)
     }
 
-    /// Whether the command says all that the request does, and rests on no stored refresh or token.
+    /// Decides [`Planned::is_independent`]: whether the command contains everything that the
+    /// request asks for, and relies on no stored refresh or token.
     fn is_independent(&self, provider: &Provider, steps: &Steps) -> bool {
         let Steps {
             refreshes, command, ..
         } = steps;
         let change = self.change;
+
+        // A creation depends on the state if it has a refresh token or a subject that another
+        // provider could have, or if its profile was not found and may just have been imported.
         let Some(old) = self.stored else {
             return self.intent.target == Target::New
                 && command.tokens.is_empty()
@@ -414,6 +429,9 @@ impl<'a> Planner<'a> {
             return false;
         }
 
+        // A requested value that equals the stored one is left out of the command, unless it is
+        // restated. It would be lost if the stored value were out of date. A login page is checked
+        // against the stored refresh, so it always depends on the state.
         let restates = self.restates_settings();
         let mut settings = change.config.keys().chain(&change.delete_config);
         let has_all_settings = settings.all(|name| {
@@ -467,7 +485,7 @@ impl<'a> Planner<'a> {
     fn role(&self, requested: &Requested) -> Role {
         let new = &requested.provider;
 
-        let redirects = self.stored.map_or(!new.labels.is_empty(), |old| {
+        let changes_access = self.stored.map_or(!new.labels.is_empty(), |old| {
             (&old.name, &old.config, &old.labels) != (&new.name, &new.config, &new.labels)
                 || old
                     .connector
@@ -481,15 +499,15 @@ impl<'a> Planner<'a> {
             self.change.is_hosted && self.stored.is_some() && !requested.lookups.wanted.is_empty();
         let refreshes = &requested.refreshes;
         let chooses_source = self.changes_identity(refreshes) || self.chooses_command(refreshes);
-        if redirects || chooses_source || finds_settings {
+        if changes_access || chooses_source || finds_settings {
             Role::Editor
         } else {
             Role::Maintainer
         }
     }
 
-    /// Whether the change lets a command supply a credential that it does not supply yet. Its author
-    /// would get a secret that they do not have, and pair it with a server.
+    /// Whether the change lets a key command supply a credential that it does not supply yet. Its
+    /// author would get a secret that they do not have, and choose the hosts that receive it.
     fn chooses_command(&self, refreshes: &[PlannedRefresh]) -> bool {
         refreshes.iter().any(|new| {
             let stored = self.state.credentials.get(&new.id);
@@ -614,13 +632,13 @@ pub(crate) fn broken_routes(
         .values()
         .filter(|route| route.provider == before.1.id);
     let broken = routes.filter_map(|route| {
-        let [was, is] = [before, after].map(|(profile, provider)| {
+        let [old_upstream, new_upstream] = [before, after].map(|(profile, provider)| {
             let key = route.token(provider);
             route
                 .upstream
                 .resolve(Some(profile), provider, &route.model, key)
         });
-        let problem = was.ok().and(is.err())?;
+        let problem = old_upstream.ok().and(new_upstream.err())?;
         let provider = &before.1.name;
         Some(format!(
             "route {}/{} to provider {provider} stops working: {problem}",

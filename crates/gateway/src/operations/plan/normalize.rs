@@ -1,6 +1,9 @@
 //! Translates each kind of request into the terms in which the planner works.
 //!
 //! This is the only part of the planner that knows which front end a change came from.
+//!
+//! A *patch* changes single fields of an existing object. A *declaration* comes from a file of
+//! `evermint apply`, and describes the whole object, so what it leaves out is removed.
 
 use evermint_core::credential::Credential;
 use evermint_core::destinations::{ALLOW_VENDOR_HOSTS, server_setting};
@@ -110,6 +113,7 @@ impl<'a> Planner<'a> {
         let change = self.change;
         let mut removals = Removals {
             settings: change.delete_config.iter().collect(),
+            // The labels that get a value are added again afterwards.
             labels: change.labels.keys().collect(),
             return_to: change
                 .connector
@@ -124,8 +128,9 @@ impl<'a> Planner<'a> {
             && self.intent.omitted == Omitted::Removed
         {
             for (name, value) in &stored.config {
-                // The deletion of a route can store these restrictions, which only another value
-                // lifts.
+                // Deleting a route can store these settings, to keep a model gateway's key from the
+                // vendor. Leaving them out of a file does not lift that restriction; only another
+                // value does.
                 let withholds = (name == ALLOW_VENDOR_HOSTS && value == "false")
                     || stored
                         .credentials
@@ -168,6 +173,7 @@ impl<'a> Planner<'a> {
         is_from_login || is_from_host || (is_from_file && self.keeps_key_file())
     }
 
+    /// Whether the change names a stored JSON key file without giving a new one, so that it stays.
     fn keeps_key_file(&self) -> bool {
         let specs = self
             .credentials()

@@ -1,4 +1,13 @@
 //! Merges a request with the stored refresh, and decides which stored secrets may stay.
+//!
+//! A change usually gives only part of a refresh, such as a new client secret. The stored refresh,
+//! its *base*, is turned back into a request, the given values are laid over it, and the result is
+//! checked like a new one. A secret that stays is *kept*: the request has only its name, until the
+//! stored value is filled in. A refresh is *moved* if it sends its secrets to another endpoint than
+//! before, and may then keep none.
+//!
+//! A *declaration* (`Omitted::Removed`) comes from a file of `evermint apply`, and describes the
+//! whole refresh. A *patch* changes single fields.
 
 use std::collections::BTreeSet;
 
@@ -88,22 +97,24 @@ pub(super) enum StoredClient {
 }
 
 impl Planner<'_> {
-    /// Sorts the values of the change. Its material goes into the first refresh, on top of the
-    /// stored one.
+    /// Sorts the values of the change into static credentials, settings and material. The material
+    /// goes into the first refresh, on top of the stored one.
     pub(super) fn sort(
         &self,
         fields: &mut RequestValidator,
         client: StoredClient,
     ) -> Result<Sorted, Error> {
+        // The change concerns the refresh if it requests one, deletes material, or has a setting
+        // that turns out to be material of an identity.
         let mut request = self.implied_request()?;
-        let mut is_asked = request.is_some();
+        let mut concerns_refresh = request.is_some();
 
         if let Some((base, stored)) = self.base(request.as_ref()) {
             let spec = self.profile.and_then(|profile| profile.spec_of(base));
             if self.intent.omitted == Omitted::Removed {
                 self.keep_strategy(spec, stored, &mut request);
             } else {
-                is_asked |= self
+                concerns_refresh |= self
                     .deleted_material()
                     .any(|name| spec.is_some_and(|spec| is_material(spec, name)));
                 let stored = self.without_former_proof(base, spec, stored);
@@ -115,9 +126,10 @@ impl Planner<'_> {
         if let Some(request) = &mut request {
             self.sort_identity(request, &mut settings)?;
         }
-        is_asked |= settings.len() != self.change.config.len();
+        concerns_refresh |= settings.len() != self.change.config.len();
 
-        // A request that consists of a refresh has sorted its material itself.
+        // A request that configures a refresh names its material explicitly, so the profile is not
+        // used to find more.
         let profile = if self.intent.omitted == Omitted::KeptIfNeeded {
             None
         } else {
@@ -132,7 +144,8 @@ impl Planner<'_> {
         );
         self.check_no_key(&sorted)?;
 
-        if self.intent.is_patch() && !is_asked && !sorted.has_material {
+        // A patch that says nothing about the refresh leaves it alone.
+        if self.intent.is_patch() && !concerns_refresh && !sorted.has_material {
             sorted.refresh = None;
         }
         Ok(sorted)
@@ -144,7 +157,8 @@ impl Planner<'_> {
         let change = self.change;
         let mut request = change.refreshes.first().cloned();
 
-        // A connector that a changed profile has made invalid still takes other changes.
+        // Plan the refresh of a connector only if the change affects its OAuth app. One that a
+        // changed profile has made invalid then still takes other changes.
         let changes_app = change.connector.as_ref().is_some_and(|connector| {
             connector.keep_alive_ms.is_some()
                 || change.given().chain(change.deleted()).next().is_some()
@@ -197,14 +211,18 @@ impl Planner<'_> {
         })
     }
 
-    /// The stored refresh that a request is about.
+    /// The credential whose stored refresh a request builds on, with that refresh as a request.
+    /// `None` if the request names another strategy than the stored one.
     fn base(&self, request: Option<&RefreshRequest>) -> Option<(&Credential, RefreshRequest)> {
         let key = request.and_then(|r| r.key.as_ref());
         let strategy = request.and_then(|r| r.strategy);
         self.credentials().find_map(|credential| {
-            let own = credential.refresh.as_ref()?.config.strategy;
+            let stored_strategy = credential.refresh.as_ref()?.config.strategy;
             let spec = self.profile.and_then(|profile| profile.spec_of(credential));
             let mut names = self.change.given().chain(self.deleted_material());
+
+            // Without a key, a request means the first refresh that has its strategy, or that takes
+            // one of the given or deleted names as material.
             let is_meant = key.map_or_else(
                 || {
                     strategy.is_some()
@@ -212,7 +230,7 @@ impl Planner<'_> {
                 },
                 |key| *key == credential.id.key,
             );
-            if !is_meant || strategy.is_some_and(|strategy| strategy != own) {
+            if !is_meant || strategy.is_some_and(|strategy| strategy != stored_strategy) {
                 return None;
             }
 
@@ -240,6 +258,8 @@ impl Planner<'_> {
             stored.retain_material(|name| name != replaced);
         }
 
+        // Drop all secrets, and the options of the old client such as `client_auth`. At another
+        // token endpoint, drop what described the old issuer too.
         if client == StoredClient::Dropped {
             stored.kept.clear();
             stored.material_ends.clear();
@@ -275,35 +295,35 @@ impl Planner<'_> {
         }
     }
 
-    /// Checks all refreshes of the change. No stored secret goes to another place than before
-    /// (guarantee G13).
+    /// Checks all refreshes of the change. `first` is the first one, as [`sort`](Self::sort) has
+    /// completed it. No stored secret goes to another place than before (guarantee G13).
     pub(super) fn refreshes(
         &self,
         provider: &Provider,
         first: Option<RefreshRequest>,
     ) -> Result<Vec<PlannedRefresh>, Error> {
-        let mut all = Vec::from_iter(
+        let mut planned = Vec::from_iter(
             first
                 .map(|first| self.first_refresh(provider, first))
                 .transpose()?,
         );
         for request in self.change.refreshes.iter().skip(1) {
             let next = self.refresh(provider, request.clone())?;
-            if all.iter().any(|other| other.id == next.id) {
+            if planned.iter().any(|other| other.id == next.id) {
                 return Err(error::invalid_field(
                     &entry("refresh", next.id.key.as_str()),
                     "is given twice",
                 ));
             }
-            all.push(next);
+            planned.push(next);
         }
 
-        match all
+        match planned
             .iter()
             .find(|refresh| refresh.is_moved && !refresh.kept.is_empty())
         {
             Some(refresh) => Err(moved(&Vec::from_iter(refresh.kept.clone()).join(", "))),
-            None => Ok(all),
+            None => Ok(planned),
         }
     }
 
@@ -315,7 +335,7 @@ impl Planner<'_> {
         provider: &Provider,
         merged: RefreshRequest,
     ) -> Result<PlannedRefresh, Error> {
-        let old = |new: &PlannedRefresh| {
+        let stored_material = |new: &PlannedRefresh| {
             Some(
                 &self
                     .state
@@ -328,6 +348,7 @@ impl Planner<'_> {
             )
         };
 
+        // A request that configures a refresh is first tried without the stored one.
         if self.intent.omitted == Omitted::KeptIfNeeded
             && let [given] = &self.change.refreshes[..]
         {
@@ -337,7 +358,7 @@ impl Planner<'_> {
                 // Without any secret, it only changes settings of the same client.
                 let omits_secrets = alone.plan.secrets.is_empty()
                     && !merged.kept.is_empty()
-                    && old(alone) == Some(&alone.plan.config.material);
+                    && stored_material(alone) == Some(&alone.plan.config.material);
                 (has_material || given.strategy.is_some())
                     && alone.kept.is_empty()
                     && !omits_secrets
@@ -348,9 +369,11 @@ impl Planner<'_> {
         }
 
         let new = self.refresh(provider, merged)?;
-        // Discovery can register another client at the same issuer.
+
+        // A login at another issuer or with another client starts without the stored client's
+        // secrets. Discovery can register another client at the same issuer.
         let is_registered = provider.config.contains_key(setting::SERVER)
-            && old(&new).is_some_and(|old| {
+            && stored_material(&new).is_some_and(|old| {
                 old.get("client_id") != new.plan.config.material.get("client_id")
             });
         if self.intent.login.is_some() && provider.is_plain() && (new.is_moved || is_registered) {
@@ -396,7 +419,7 @@ impl Planner<'_> {
         let kept = fill_in_kept(&mut request, spec, &stored)?;
 
         if self.intent.login.is_some() && request.strategy != Some(OAuth2RefreshToken) {
-            // Without a user, each mint asks for the scopes.
+            // No user grants the scopes in such a login, so each mint asks for them.
             let scopes = provider
                 .config
                 .get(setting::SCOPES)
@@ -452,12 +475,19 @@ impl Planner<'_> {
         let old = &old.config;
         let new = &plan.config;
         let policy = &self.ports.policy;
+
+        // A revocation endpoint receives secrets too. A new one does no harm if a trusted profile
+        // has fixed it.
         let revocation = &new.revoke_url;
+        let has_safe_revocation = revocation.is_empty()
+            || *revocation == old.revoke_url
+            || new.fixed_urls.contains(revocation);
         // The material of a GitHub App only selects an installation below the API in `token_url`.
         let has_fixed_api = old.strategy == Strategy::GitHubAppInstallation;
         (old.strategy, &old.token_url) != (new.strategy, &new.token_url)
-            || !(revocation.is_empty() || *revocation == old.revoke_url || new.fixed_urls.contains(revocation))
-            || (!has_fixed_api && policy.endpoints(old, stored) != policy.endpoints(new, &plan.secrets))
+            || !has_safe_revocation
+            || (!has_fixed_api
+                && policy.endpoints(old, stored) != policy.endpoints(new, &plan.secrets))
             // The material of this strategy names the command that gets the secrets.
             || (old.strategy == Strategy::Exec && old.material != new.material)
     }

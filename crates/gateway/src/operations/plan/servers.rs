@@ -1,5 +1,13 @@
-//! Adds the servers of the provider's credentials to its command, and the routes that are committed
-//! with it, so that no committed state pairs a value with the server of another one.
+//! The last stage of the planner. It adds the servers of the provider's credentials to its command,
+//! and the routes that are committed with it, so that no committed state pairs a value with the
+//! server of another one.
+//!
+//! A credential's *server* is the party that its values belong to, such as the vendor or a model
+//! gateway. It decides the *destinations*, the hosts that may receive them. A *source* is the
+//! refresh or key command that supplies those values. The change is replayed on a `Draft`, a copy
+//! of the provider and its routes, which works out the new servers. *Edits* are the commands that
+//! do not change a refresh; they can wait for a mint. `docs/internals/destinations.md` explains the
+//! design.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +27,7 @@ use crate::error::{self, Error};
 use crate::operations::destinations::{Moves, settings_command};
 use crate::operations::route_plan::set_route_command;
 
-/// What the rest of the plan depends on.
+/// The results of this stage, besides the commands that it adds.
 #[derive(Default)]
 pub(super) struct PlannedServers {
     /// Whether a stored credential gains a destination.
@@ -45,6 +53,8 @@ impl Planner<'_> {
         let configs = Vec::from_iter(
             (steps.refreshes.iter()).map(|new| (new.id.key.clone(), new.plan.config.clone())),
         );
+
+        // A new provider is compared with an empty one.
         let stored = self.stored.cloned().unwrap_or_else(|| Provider {
             config: BTreeMap::new(),
             ..provider.clone()
@@ -77,7 +87,8 @@ impl Planner<'_> {
         let pairs = moves.describe(&before, &draft);
         self.wait_for_new_source(&pairs, &supplied, steps)?;
 
-        // If the edits wait, the servers of another provider may be out of date by then.
+        // The `SetServers` commands in `moves` are for providers that lose a route to this one. If
+        // the edits wait for a mint, those servers may be out of date by then.
         if !steps.command.awaits.is_empty() {
             moves
                 .edits
@@ -95,7 +106,8 @@ impl Planner<'_> {
         })
     }
 
-    /// The credentials about which the change says something new.
+    /// Finds the credentials that get a new value or a new source, and those whose server the
+    /// request names.
     fn supplied(&self, keys: &[CredentialKey], steps: &Steps) -> Supplied {
         let mut supplied = Supplied {
             has_routes: !self.change.routes.is_empty(),
@@ -125,7 +137,8 @@ impl Planner<'_> {
             }
         }
 
-        // The change repeats a source that has not delivered yet.
+        // A source that an earlier change has set, and that has not delivered its first value,
+        // still counts as new.
         for new in &steps.refreshes {
             let stored = self.state.credentials.get(&new.id);
             let is_awaited = stored.is_some_and(|c| c.untested_edits().is_some())
@@ -135,6 +148,8 @@ impl Planner<'_> {
             }
         }
 
+        // A file of `evermint apply` repeats its settings in every run, so there `server.KEY` says
+        // nothing new.
         if self.intent.omitted != Omitted::Removed {
             let named = keys
                 .iter()
@@ -160,6 +175,8 @@ impl Planner<'_> {
             return true;
         };
 
+        // Whether a server could be inferred from this setting. Without a profile, any one could
+        // matter.
         let is_evidence = |name: &String| {
             name == ALLOW_VENDOR_HOSTS
                 || name.starts_with(SERVER_PREFIX)
@@ -249,8 +266,9 @@ impl Planner<'_> {
         refused
     }
 
-    /// Lets the edits wait for the first value of a new source, if they would give the current value
-    /// a further destination.
+    /// Lets the edits wait for the first value of a new source, if they would give the current
+    /// value a further destination. For example, a change gives a credential a new key command and
+    /// a route to a model gateway, which must not receive the old key.
     fn wait_for_new_source(
         &self,
         pairs: &[PairChange],
@@ -308,6 +326,8 @@ impl Planner<'_> {
             && self.intent.login.is_none()
     }
 
+    /// Adds the commands that store the servers of `draft`. Does nothing if the change has no other
+    /// command.
     fn store_servers(&self, draft: &Draft<'_>, login: &PlannedLogin, steps: &mut Steps) {
         let command = &mut steps.command;
         if !draft.stores_servers() || command.steps().next().is_none() {
@@ -317,7 +337,8 @@ impl Planner<'_> {
         let old = old.unwrap_or_default();
         let mut servers = draft.changed_servers(&old);
 
-        // The mint of a hosted login stores the settings that it finds, so they cannot be judged yet.
+        // The mint of a hosted login stores the settings that it finds, so the server cannot be
+        // decided yet. Without a stored one, readers infer it.
         if self.change.is_hosted && !login.lookups.wanted.is_empty() {
             for new in &steps.refreshes {
                 servers.insert(new.id.key.clone(), None);
@@ -327,7 +348,8 @@ impl Planner<'_> {
         if let Some(stored) = self.stored {
             command.based_on.push((stored.id, stored.touched));
 
-            // A refresh creates its credential immediately, even if the edits wait.
+            // A refresh creates its credential immediately, even if the edits wait, so the server
+            // of that credential is stored with the refresh.
             let is_created = |key: &CredentialKey| {
                 !stored.credentials.contains(key)
                     && steps.refreshes.iter().any(|new| new.id.key == *key)
@@ -336,8 +358,9 @@ impl Planner<'_> {
             command.refreshes.extend(draft.command(created));
         }
 
-        // A change of a refresh alone must not start to wait for its mint, only to store the servers
-        // of older credentials.
+        // The remaining servers are an edit. Leave it out if it would be the only one, and would
+        // merely write down what readers infer for older credentials anyway. A change of a refresh
+        // alone would otherwise start to wait for its mint.
         let replaces = servers.keys().any(|key| old.get(key).is_some());
         if command.deferrable().next().is_some() || replaces || draft.differs_from(&old) {
             command.edits.extend(draft.command(servers));

@@ -16,8 +16,9 @@ use crate::error::{self, Error};
 use crate::validate::entry;
 
 impl Planner<'_> {
-    /// Refuses a new address that no call would use, and returns warnings of other new settings
-    /// that the profile does not know: programs can read those from their route.
+    /// Checks the new settings that the profile does not know. One that looks like a base URL is
+    /// refused, because calls would silently go elsewhere. Any other only gets a warning, since
+    /// programs can read it from their route.
     pub(super) fn check_unknown_settings(
         &self,
         provider: &Provider,
@@ -29,7 +30,8 @@ impl Planner<'_> {
         self.check_base_urls(provider)?;
 
         let mut warnings = Vec::new();
-        let addresses = Vec::from_iter(profile.inference.iter().flat_map(|api| &api.base_url_from));
+        let base_url_settings =
+            Vec::from_iter(profile.inference.iter().flat_map(|api| &api.base_url_from));
         for (name, value) in &self.change.config {
             if self.is_server_setting(provider, refreshes, name) {
                 value
@@ -38,8 +40,9 @@ impl Planner<'_> {
                 continue;
             }
 
+            // Skip the settings that are known, that have become material, or that do not change.
             let is_known = profile.config.iter().any(|key| key.is_called(name))
-                || addresses.contains(&name)
+                || base_url_settings.contains(&name)
                 || setting::ALL.contains(&name.as_str())
                 || name == ALLOW_VENDOR_HOSTS;
             if is_known
@@ -55,10 +58,13 @@ impl Planner<'_> {
             let is_address = ["base_url", "endpoint", "endpoint_url", "api_base"]
                 .iter()
                 .any(|end| name.to_ascii_lowercase().ends_with(end));
-            let is_used = |own: &&String| profile.config_value(&provider.config, own).is_some();
+            let is_used =
+                |setting: &&String| profile.config_value(&provider.config, setting).is_some();
+
+            // Refuse it only if the profile has its own setting for a base URL, which is not set.
             if is_address
-                && !addresses.iter().any(is_used)
-                && let Some(own) = addresses.first()
+                && !base_url_settings.iter().any(is_used)
+                && let Some(own) = base_url_settings.first()
             {
                 return Err(error::invalid_field(
                     &entry("config", name),
@@ -125,8 +131,9 @@ impl Planner<'_> {
         Ok(())
     }
 
-    /// The new default scopes of a refresh, if changed settings select another variant of its
-    /// profile.
+    /// A request that updates the scopes of a refresh, if the changed settings select another
+    /// variant of its profile, such as another national cloud. Scopes that the operator has chosen
+    /// stay as they are.
     pub(super) fn rescoped(&self) -> Option<RefreshRequest> {
         let profile = self.profile?;
         let old = self.stored?;
@@ -147,14 +154,14 @@ impl Planner<'_> {
         self.credentials().find_map(|credential| {
             let spec = profile.spec_of(credential)?;
             let config = &credential.refresh.as_ref()?.config;
-            let [was, is] = [old, &new].map(|provider| {
+            let [old_default, new_default] = [old, &new].map(|provider| {
                 spec.selected(profile, &provider.config, &config.material)
                     .scopes
                     .clone()
             });
-            (was != is && was == config.scopes).then(|| RefreshRequest {
+            (old_default != new_default && old_default == config.scopes).then(|| RefreshRequest {
                 key: Some(credential.id.key.clone()),
-                scopes: is,
+                scopes: new_default,
                 ..Default::default()
             })
         })

@@ -1,6 +1,8 @@
 //! The values that pass from one stage of the planner to the next.
 //!
-//! Each stage takes the value of the previous one, so the types fix the order in which they run.
+//! The planner turns a requested change of a provider or a connector into one command. Its stages
+//! produce `Merged`, `Requested`, `Draft` and `Steps`. Each takes the value of the previous one, so
+//! the types fix the order in which they run.
 
 use evermint_core::command::ApplyPlan;
 use evermint_core::id::Position;
@@ -10,15 +12,15 @@ use evermint_core::provider::Provider;
 use super::diff::Diff;
 use super::refresh::PlannedRefresh;
 
-/// The stored object with the operator's input.
+/// The stored provider with the operator's input applied to it.
 pub(super) struct Merged {
     pub(super) provider: Provider,
     pub(super) refreshes: Vec<PlannedRefresh>,
 }
 
-/// Everything that the caller brings about, including the values from a login. The role that a
-/// change needs is decided from this value: it lacks nothing that the caller can influence, and has
-/// nothing yet that the planner cleans up.
+/// [`Merged`], plus the values from a login. The role that a change needs is decided from this
+/// stage: it has everything that the caller can influence, and the planner has not yet removed any
+/// settings by itself.
 pub(super) struct Requested {
     pub(super) provider: Provider,
     pub(super) refreshes: Vec<PlannedRefresh>,
@@ -47,7 +49,7 @@ pub(crate) struct PlannedLogin {
 /// What a login finds out besides its tokens.
 #[derive(Default)]
 pub(crate) struct LoginLookups {
-    /// The values of the connection that the login looks for.
+    /// The values that the login stores as settings, such as the id of a tenant.
     pub(crate) wanted: Vec<ConnectionValue>,
     /// The APIs that it may ask for them. Only built-in profiles and those of the platform can
     /// allow endpoints.
@@ -56,7 +58,8 @@ pub(crate) struct LoginLookups {
 
 /// The command that stores a draft, and its effects.
 pub(super) struct Steps {
-    /// Their tokens have been compared with the stored ones.
+    /// The planned refreshes. Building the command also records how their refresh tokens relate to
+    /// the stored ones.
     pub(super) refreshes: Vec<PlannedRefresh>,
     pub(super) command: ApplyPlan,
     pub(super) changes: Diff,

@@ -1,4 +1,8 @@
 //! Plans the settings and the static credentials.
+//!
+//! A *declaration* comes from a file of `evermint apply`. It describes the whole provider, so the
+//! credentials that it leaves out are removed, and values that are stored already cause no write. A
+//! *patch* changes single fields.
 
 use std::collections::BTreeMap;
 
@@ -197,7 +201,8 @@ impl Planner<'_> {
             return Err(error::invalid_field(&field, problem));
         }
 
-        // These can be sent, and a server without authentication accepts them.
+        // The following are only warnings: such values fit into a header, and a server without
+        // authentication accepts them.
         if value.starts_with(b"op://") {
             changes.warnings.push(format!(
                 "{key} is a reference to 1Password, and not the key itself; to read the key from \
@@ -266,6 +271,8 @@ impl Planner<'_> {
             .filter_map(|key| Some((key.parse().ok()?, None)))
             .collect();
 
+        // Only a declaration has such removals. It removes each stored credential or refresh that
+        // it does not describe.
         for credential in &removals.credentials {
             if steps
                 .refreshes
@@ -313,6 +320,7 @@ impl Planner<'_> {
             }
         }
 
+        // Find other credentials for the routes that use a removed one.
         let removed = Vec::from_iter(credentials.keys().cloned());
         let kept = stored
             .credentials
@@ -347,7 +355,8 @@ impl Planner<'_> {
 
         let expires_at = self.change.expires_at.clone();
         let is_empty = config.is_empty() && credentials.is_empty() && expires_at.is_empty();
-        // Each update makes a version.
+
+        // A patch without a refresh increases the provider's version even if it changes nothing.
         if !is_empty || (self.intent.is_patch() && steps.refreshes.is_empty()) {
             let update = UpdateProvider {
                 id: stored.id,

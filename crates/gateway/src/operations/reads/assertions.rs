@@ -1,5 +1,5 @@
-//! Replay protection for the assertions with which OAuth clients authenticate: each one is accepted
-//! only once.
+//! Replay protection for the signed JWTs, or *assertions*, with which OAuth clients authenticate:
+//! each one is accepted only once.
 //!
 //! The replicated state records the used assertions for all replicas. Token reads have to work
 //! without a leader, so each replica also remembers those that it accepted itself, and relies on
@@ -53,6 +53,7 @@ impl Operations {
 
         match tokio::time::timeout(LEADER_WAIT, self.try_propose(permit, command)).await {
             Ok(Ok(answer)) if answer.outcome == Ok(Done::Changed(false)) => Err(used()),
+            // If the write fails, the check at this replica has to be enough.
             Ok(_) | Err(_) => Ok(()),
         }
     }

@@ -1,4 +1,11 @@
-//! The mints that a read asks for or waits for before it answers.
+//! The mints that a read of a single token asks for or waits for before it responds. There are four
+//! cases:
+//! - The token is missing, and a retry or an overdue mint is about to supply it.
+//! - The credential is a user's connection, which is minted only on demand.
+//! - The issuer revokes the current token with the next mint, and that mint is about to run.
+//! - A client needs a longer remaining lifetime than the token has.
+//!
+//! After each wait, the credential is looked up again, because the caller may have lost access.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -88,6 +95,8 @@ impl Operations {
         }
         self.await_token(old).await;
         let (mut new, _) = self.readable_credential(call, name)?;
+
+        // The previous token has expired, so no replica can serve an older one than this.
         new.is_only = old.value.iter().all(|value| value.is_expired(now))
             && (&new.credential.id, new.credential.generation) == (&old.id, old.generation.next());
         Ok(new)
@@ -154,8 +163,9 @@ impl Operations {
         }
     }
 
-    /// Waits until this replica has a newer state than `found` is from; `false` after `until`, when
-    /// the login ends, or when the replica's health changes, so that the caller can go elsewhere.
+    /// Waits until this replica has a newer state than `found` is from. Returns `false` after
+    /// `until`, when the caller's credentials expire, or when the replica stops or its health
+    /// changes, so that the caller can go elsewhere.
     pub(super) async fn wait_for_change(
         &self,
         call: &Call,
@@ -172,6 +182,9 @@ impl Operations {
             () = self.replica.health_changed.notified() => false,
             _ = call.caller.ended(&**view) => false,
         };
+
+        // Only other records have changed. Pause briefly, so that a busy cluster does not make
+        // every waiting read check its access after each log entry.
         if changed && self.is_unchanged(&found.credential) {
             let _ = tokio::time::timeout(ACCESS_CHECK_INTERVAL, own_change).await;
         }

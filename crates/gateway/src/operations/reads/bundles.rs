@@ -1,5 +1,9 @@
 //! Reads of bundles, which contain live tokens. A reader never sees an older bundle than its last
 //! one, whichever replica it reads from.
+//!
+//! A *reader* is usually the agent of a sandbox. It reads the bundle once or *watches* it, and
+//! reports tokens that an API has refused. A bundle's *revision* identifies its content, and the
+//! *staleness* is the time since a leader last confirmed this replica's state.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -130,8 +134,8 @@ impl Operations {
         })
     }
 
-    /// Makes the next mint of a refused token due. Returns the credential, and why it is not due if
-    /// it is not.
+    /// Handles a sandbox's report that an API has refused a token, normally by making the next mint
+    /// due. Returns the credential, and the reason if the report has not made a mint due.
     pub(crate) async fn report_token(
         self: &Arc<Self>,
         call: &Call,
@@ -146,11 +150,16 @@ impl Operations {
             let mut credentials = provider.credentials.into_iter();
             credentials.find(|c| provider.attachment.variable(&c.id.key) == report.key)
         };
-        // A sandbox that knows a newer generation has read it from another replica.
+
+        // A sandbox that knows a newer generation has read it from another replica, so `find`
+        // catches up with the leader.
         let known = |state: &State| used(state).filter(|c| c.generation >= report.generation);
         let credential = self.replica.find(known).await?;
         let credential =
             credential.ok_or_else(|| error::not_found(Kind::Credential, &report.key))?;
+
+        // A key is a value that Evermint cannot mint, such as a static API key. Reports about keys
+        // only raise or clear a warning, and may run the key's command.
         if credential.is_key() || report.is_accepted {
             let outcome = if credential.generation != report.generation {
                 Err(EarlyMintRefusal::Superseded)
@@ -185,13 +194,13 @@ impl Operations {
         call: &Call,
         named: Option<&SandboxName>,
     ) -> Result<(Arc<Sandbox>, Permit), Error> {
-        let own = match &call.caller {
+        let calling_sandbox = match &call.caller {
             Caller::Sandbox(claims) => Some(claims.sandbox),
             Caller::Anyone | Caller::Operator(_) | Caller::Client(_) => None,
         };
         let look_up = |state: &State| {
             let Some(named) = named else {
-                return state.sandboxes.get(&own?).cloned();
+                return state.sandboxes.get(&calling_sandbox?).cloned();
             };
             let by_id = named.name.as_str().parse::<SandboxId>().ok();
             let by_id = by_id.and_then(|id| state.sandboxes.get(&id));
@@ -201,17 +210,19 @@ impl Operations {
 
         let found = self.replica.find(look_up).await?;
         let found = found.filter(|sandbox| !sandbox.is_expired(self.replica.now()));
-        if own.is_some() {
+        if calling_sandbox.is_some() {
             let (_, permit) = call.require_sandbox()?;
             // A sandbox does not learn whether another one exists.
-            let sandbox = found.filter(|sandbox| Some(sandbox.id) == own);
+            let sandbox = found.filter(|sandbox| Some(sandbox.id) == calling_sandbox);
             let denied = || error::denied("a sandbox may read its own bundle, and no other");
             return Ok((sandbox.ok_or_else(denied)?, permit));
         }
+
         let Some(named) = named else {
             return Err(error::denied("this method requires a sandbox principal"));
         };
 
+        // An id can name a sandbox in another workspace than the request does.
         let workspace = found.as_ref().map_or(&named.workspace, |s| &s.workspace);
         let permit = call.require(Role::Editor, workspace)?;
         let sandbox = found.ok_or_else(|| error::not_found(Kind::Sandbox, &named.name))?;

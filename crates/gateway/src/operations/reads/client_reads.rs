@@ -72,12 +72,12 @@ impl ReadGroups {
         group.reads.count += 1;
     }
 
-    /// Returns as many groups that are due at `by` as fit into one command. Forgets those that had
-    /// no more reads.
-    fn due(&self, by: UnixMs) -> (Vec<GroupKey>, Vec<(Origin, ClientReads)>) {
+    /// Returns the groups that are due at `due_by`, as many as fit into one command. Forgets the
+    /// due ones that have had no reads since their last record.
+    fn due(&self, due_by: UnixMs) -> (Vec<GroupKey>, Vec<(Origin, ClientReads)>) {
         let mut groups = self.lock();
-        groups.retain(|_, group| group.due > by || group.reads.count > 0);
-        let due = groups.iter().filter(|(_, group)| group.due <= by);
+        groups.retain(|_, group| group.due > due_by || group.reads.count > 0);
+        let due = groups.iter().filter(|(_, group)| group.due <= due_by);
         let due = due.map(|(key, group)| (key.clone(), (group.by.clone(), group.reads.clone())));
         due.take(READS_MAX).unzip()
     }

@@ -1,5 +1,9 @@
-//! Handles reports about [keys](evermint_core::refused_key). A program's call waits for the
-//! response, so a report never waits for the log: the reader repeats it if it was lost.
+//! Handles the reports of agents that an API has refused a [key](evermint_core::refused_key), or
+//! accepts it again. A *key* is a value that Evermint cannot mint, such as a static API key. A
+//! report raises or clears a warning, and makes a key command run again.
+//!
+//! A program's call waits for the response, so a report never waits for the log: the reader repeats
+//! it if it was lost.
 
 use std::sync::Arc;
 
@@ -22,7 +26,8 @@ impl Operations {
         credential: &Credential,
         origin: &str,
     ) -> Result<(), EarlyMintRefusal> {
-        // The text comes from a sandbox, and operators will read it.
+        // `origin` comes from a sandbox, and operators will read it. So only its host is recorded,
+        // and only if the key may be sent there.
         let state = self.state();
         let host = state
             .providers
@@ -40,6 +45,7 @@ impl Operations {
             },
         );
 
+        // Only a key command can supply another key. Tell the reader whether it is about to run.
         let credential = reported.as_ref().unwrap_or(credential);
         let Some(refresh) = credential
             .refresh
@@ -51,7 +57,8 @@ impl Operations {
         let is_due = credential
             .due()
             .is_some_and(|(at, _)| at <= self.replica.now());
-        // The leader's clock can be ahead of this replica's.
+        // The leader's clock can be ahead of this replica's, so a run that a report has scheduled
+        // counts as due even if its time has not come here.
         if is_due || credential.ticket().is_some() || refresh.due_reason == Reason::Rejected {
             Ok(())
         } else {
@@ -59,7 +66,8 @@ impl Operations {
         }
     }
 
-    /// Proposes a report if it changes anything, and returns what the credential will become.
+    /// Proposes a report in the background, and returns the credential as it will be afterwards.
+    /// `None` if the report changes nothing, and is therefore not proposed.
     pub(super) fn report_key(
         self: &Arc<Self>,
         permit: &Permit,

@@ -1,9 +1,10 @@
 //! Reads of single live tokens, by OAuth clients, sandboxes and operators.
 //!
-//! The caller of these operations has to call
-//! [`ReplicaState::prepare_read`](crate::replica_state::ReplicaState::prepare_read) first. Together
-//! with [`ReplicaState::wait_until_stable`](crate::replica_state::ReplicaState::wait_until_stable), no client gets an
-//! older token when it moves between replicas. Login and access are checked again after each wait.
+//! Such a reader need not say which token it saw last, yet it must not get an older one when it
+//! moves between replicas. So the caller of these operations has to call
+//! `ReplicaState::prepare_read` first, and a token is served only once it is *stable*: every
+//! replica with a recent state has it. The reader's credentials and access are checked again
+//! after each wait.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -104,17 +105,23 @@ impl Operations {
             if value.is_some_and(|value| !known.is(value)) {
                 return self.serve_token(call, name, &permit, found).await.map(Some);
             }
-            let wanted = self.demand(&found.credential);
-            let wake = wanted.map_or(until, |wait| until.min(Instant::now() + wait));
-            let has_changed = Box::pin(self.wait_for_change(call, &found, wake)).await
+
+            // Sleep until the state changes, or until it is time to request a mint on demand.
+            let next_demand = self.demand(&found.credential);
+            let wake = next_demand.map_or(until, |wait| until.min(Instant::now() + wait));
+            let looks_again = Box::pin(self.wait_for_change(call, &found, wake)).await
                 || (wake..until).contains(&Instant::now());
             self.replica.prepare_read().await?;
-            // The reader asks again, and has to log in for that.
+
+            // If the reader's credentials have expired, report no new token. Its next request then
+            // has to authenticate again.
             if call.caller.check(&*self.replica.view).is_err() {
                 return Ok(None);
             }
-            // A token that expired while the request waits is an error, as in any other request.
-            if !has_changed {
+
+            // The wait is over. A token that has expired meanwhile is an error, as in any other
+            // request.
+            if !looks_again {
                 return self.open_token(&found).map(|_| None);
             }
             found = self.readable_credential(call, name)?.0;
@@ -129,7 +136,8 @@ impl Operations {
         permit: &Permit,
         mut found: ReadableCredential,
     ) -> Result<LiveToken, Error> {
-        // No replica has an older token of a derived credential than its first one.
+        // The wait is unnecessary if no replica can have an older live token. That holds for the
+        // first token of a derived credential, and when `is_only` says so.
         let is_first = found.credential.is_derived() && found.credential.generation.0 == 1;
         if found.position() > self.replica.view.stable_position() && !is_first && !found.is_only {
             found = Box::pin(self.await_stable(call, name, found)).await?;
@@ -142,7 +150,8 @@ impl Operations {
         Ok(token)
     }
 
-    /// Waits until no replica answers with an older value than the returned one.
+    /// Waits until the value of `found` is stable. If a newer one has arrived meanwhile, it waits
+    /// for that too, at most [`REPLACEMENTS_MAX`] times. The returned value is stable.
     async fn await_stable(
         &self,
         call: &Call,

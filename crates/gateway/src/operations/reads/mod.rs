@@ -1,4 +1,5 @@
-//! Reads of live tokens, and what they leave in the state.
+//! Reads of live tokens, one by one or as a sandbox's bundle, and their side effects: audit
+//! records, mints on demand, and reports of refused tokens.
 
 pub(crate) mod assertions;
 mod awaited_mints;

@@ -27,12 +27,14 @@ struct OperatorRead {
     by: Origin,
     /// The command of the first attempt, which clusters of all feature levels know.
     command: Command,
-    /// `None` if the provider or the sandbox was deleted during the read.
+    /// The form for later attempts, which also records the time of the read. `None` if the provider
+    /// or the sandbox was deleted during the read.
     late: Option<RecordLateRead>,
 }
 
 impl OperatorRead {
-    /// The log is all that remains of the read if the replica stops before it has a leader again.
+    /// Writes the read to the process's log, which is all that remains of it if the replica stops
+    /// before it has a leader again.
     fn log(&self, problem: &str) {
         let object = self.late.as_ref().map(|late| late.object.as_str());
         tracing::warn!(
@@ -60,7 +62,8 @@ impl UnrecordedReads {
         self.lock().front().cloned()
     }
 
-    /// The last attempt at a shutdown can overlap with a retry, which may have removed `read` already.
+    /// Removes `read` if it is still the oldest. The last attempt at a shutdown can overlap with a
+    /// retry, which may have removed it already.
     fn remove(&self, read: &Arc<OperatorRead>) {
         self.lock().pop_front_if(|oldest| Arc::ptr_eq(oldest, read));
     }
@@ -77,7 +80,8 @@ impl Operations {
         let late = RecordLateRead::in_place_of(&command, &state, state.date(self.replica.now()));
         let read = OperatorRead { by, command, late };
 
-        // An attempt would wait for the next leader, and its record would lack the time of the read.
+        // An attempt would wait for the next leader, and its record would lack the time of the
+        // read.
         if self.replica.has_lost_leader() {
             return self.unrecorded_reads.add(read);
         }

@@ -40,7 +40,8 @@ pub(super) struct ReadableCredential {
     pub(super) key: CredentialKey,
     /// The terms of the sandbox's attachment, which can rename the credential's variables.
     pub(super) terms: Attachment,
-    /// Whether no replica has an older token that is live.
+    /// Whether it is known that no replica has an older token that is still live. The read then
+    /// need not wait for the other replicas. Only the wait for a connection's mint sets this.
     pub(super) is_only: bool,
     /// Set if the user of a connector has no grant that works.
     required_login: Option<Box<evermint_proto::v1::LoginRequired>>,
@@ -100,6 +101,7 @@ impl Operations {
                     candidates(&state, provider, binding.narrowed.as_ref(), None)
                 });
                 let readable = readable.filter(|c| client.may_read(&c.credential.id));
+
                 let selected = selected_by_labels(&state, client, name.provider.as_ref());
                 let selected = selected
                     .into_iter()
@@ -126,6 +128,9 @@ impl Operations {
             }
         };
         let chosen = choose(readable, name)?;
+
+        // An agent enforces a sandbox's rules, so the sandbox must not get the token in any other
+        // way.
         if let Caller::Sandbox(claims) = &call.caller
             && access::is_restricted(&state, claims.sandbox, chosen.provider.id)
         {
@@ -153,16 +158,18 @@ impl Operations {
 
         let user = match &call.caller {
             Caller::Sandbox(claims) => {
-                let own = state.sandboxes.get(&claims.sandbox);
-                let own = own.and_then(|sandbox| sandbox.user.as_ref());
-                let own = own.filter(|own| named.is_none_or(|named| named == *own));
-                own.ok_or_else(|| error::denied("a sandbox gets the tokens of its own user only"))?
+                let sandbox = state.sandboxes.get(&claims.sandbox);
+                let user = sandbox.and_then(|sandbox| sandbox.user.as_ref());
+                let user = user.filter(|user| named.is_none_or(|named| named == *user));
+                user.ok_or_else(|| error::denied("a sandbox gets the tokens of its own user only"))?
             }
             Caller::Anyone | Caller::Operator(_) | Caller::Client(_) => named.ok_or_else(|| {
                 error::invalid_field("user", "is missing; a connector has a token for each user")
             })?,
         };
 
+        // Without a connection, `found` keeps the connector's own credential, which never has a
+        // grant.
         if let Some(connection) = state.connection(connector.id, user)
             && let Some(credential) = state.sole_credential(connection)
         {
@@ -175,8 +182,9 @@ impl Operations {
     }
 }
 
-/// The providers that a client may read by its labels: the named one, or enough of them to tell
-/// that one has to be named.
+/// The providers that a client may read by its label selector. If the request names one, only that
+/// one is considered. Otherwise the list is cut off, because two are enough to make the request
+/// ambiguous.
 fn selected_by_labels<'s>(
     state: &'s State,
     client: &OAuthClient,
@@ -236,7 +244,7 @@ fn choose(
     let workspace = name.workspace.as_ref();
     let key = name.key.as_ref();
     readable.retain(|found| {
-        let has = |key: &CredentialKey| {
+        let has_variable = |key: &CredentialKey| {
             let mut names = found.credential.names().into_iter();
             names.any(|name| found.terms.variable(name) == *key)
         };
@@ -245,7 +253,7 @@ fn choose(
                 .provider
                 .as_ref()
                 .is_none_or(|n| found.provider.name == *n)
-            && key.is_none_or(has)
+            && key.is_none_or(has_variable)
     });
     let mut readable = readable.into_iter();
 

@@ -25,7 +25,7 @@ const REPLACEMENT_WAIT: Duration = Duration::from_secs(3);
 
 impl Operations {
     /// Handles a report about the current token. The inner error says why the reporter should not
-    /// wait for a new one.
+    /// wait for a new one. A *key*, which Evermint cannot mint, is handled in `key_reports.rs`.
     pub(super) async fn accept_report(
         self: &Arc<Self>,
         permit: &Permit,
@@ -47,6 +47,9 @@ impl Operations {
         } else {
             Early::Rejected
         };
+
+        // Normally, a report is proposed only if it may cause a mint. But it also ends the
+        // postponement of the retry after a mint in doubt.
         let now = self.replica.now();
         if let Err(why) = credential.check_early_mint(credential.generation, early, now)
             && deferred_retry(&self.state(), &credential.id).is_none()
@@ -63,6 +66,7 @@ impl Operations {
             .get(&credential.id)
             .is_some_and(|c| c.value.is_some());
 
+        // An irreplaceable token is still served until a later report confirms the refusal.
         Ok(if is_irreplaceable && is_served {
             Err(EarlyMintRefusal::NotBefore(now + CONFIRM_AFTER))
         } else {
@@ -89,6 +93,9 @@ impl Operations {
         // Without a leader, the current token is the best one.
         let taken =
             tokio::time::timeout_at(until, self.accept_report(&permit, &found.credential)).await;
+
+        // If a mint is due or running, wait until the token is replaced or the mint has failed. A
+        // key command can also succeed and print the same key again.
         if let Ok(Ok(Ok(()) | Err(EarlyMintRefusal::InProgress))) = taken {
             self.wait_for(until, |state| {
                 let current = state.credentials.get(&found.credential.id);

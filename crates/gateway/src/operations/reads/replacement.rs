@@ -46,7 +46,7 @@ pub(super) fn reported_expiry(credential: &Credential, end: UnixMs, now: UnixMs)
 }
 
 /// Whether a first attempt to replace the token has just begun, or begins before a reader could use
-/// the token.
+/// the token. Reads do not wait for a retry.
 pub(super) fn is_imminent(credential: &Credential, now: UnixMs) -> bool {
     let is_first = credential.refresh.as_ref().is_some_and(|r| r.failures == 0)
         && !matches!(credential.phase, Phase::InDoubt(_));

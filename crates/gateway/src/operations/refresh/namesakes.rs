@@ -1,14 +1,17 @@
-//! Tells whether a revocation still speaks for the name of its provider.
+//! Tells whether a revocation is about the latest grant that was stored under its provider's name.
 //!
-//! A deletion without `--revoke` leaves no revocation, so only the audit trail shows that a name
+//! For example, an operator deletes `crm` with `--revoke`, creates `crm` again, and deletes it
+//! without `--revoke`. The first revocation says nothing about the second grant, which is still
+//! valid. That second deletion leaves no revocation, so only the audit trail shows that the name
 //! has had another grant.
 
 use evermint_core::audit::{AuditEvent, Trail};
 use evermint_core::revocation::Revocation;
 use evermint_core::state::State;
 
-/// Whether another provider has had the name since the revocation was requested, or its credential
-/// another grant. Also true if the audit trail does not reach back far enough to rule that out.
+/// Whether, since the revocation was requested, another provider has had the name, or the same
+/// credential has been given another grant. Also true if the audit trail does not reach back far
+/// enough to rule that out.
 pub(crate) fn is_outdated(state: &State, revocation: &Revocation) -> bool {
     let name = format!("{}/{}", revocation.workspace, revocation.provider);
     let credential = revocation.id.credential.to_string();

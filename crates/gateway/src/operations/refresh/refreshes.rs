@@ -65,6 +65,8 @@ impl Operations {
     ) -> Result<(Arc<State>, Vec<Arc<Credential>>), Error> {
         let found = self.get::<Provider>(call, workspace, provider, consistent);
         let (state, provider) = found.await?;
+
+        // A provider does not list its derived credentials, so they are returned only by their key.
         let derived = key.filter(|key| key.is_derived()).and_then(|key| {
             let provider = provider.id;
             let key = key.clone();
@@ -101,6 +103,7 @@ impl Operations {
         credential: CredentialId,
         request: RotateRequest,
     ) -> Result<Written<(RotationOutcome, CredentialId)>, Error> {
+        // A login that gave only an access token leaves nothing with which to mint a new one.
         if let Some(known) = self
             .state()
             .credentials
@@ -184,7 +187,8 @@ impl Operations {
         self.propose(&permit, command).await
     }
 
-    /// The revocations of a workspace, by provider, credential and position.
+    /// The revocations of a workspace, sorted by provider, credential and position. Those that are
+    /// on hold are listed only for a named `provider`.
     pub(crate) fn revocations(
         &self,
         call: &Call,
@@ -253,13 +257,13 @@ impl Operations {
         call.require(Role::Maintainer, &workspace)?;
         let found = self.find::<Provider>(&workspace, &provider).await?;
         let state = self.state();
-        let all: Vec<_> = state.credentials_of(&found).collect();
-        let minted: Vec<_> = all.iter().filter(|c| c.refresh.is_some()).collect();
-        let key = match (&minted[..], &all[..]) {
+        let credentials: Vec<_> = state.credentials_of(&found).collect();
+        let minted: Vec<_> = credentials.iter().filter(|c| c.refresh.is_some()).collect();
+        let key = match (&minted[..], &credentials[..]) {
             ([only], _) => only.id.key.clone(),
             ([], [only]) => only.id.key.clone(),
             _ => {
-                let keys: Vec<_> = all.iter().map(|c| c.id.key.as_str()).collect();
+                let keys: Vec<_> = credentials.iter().map(|c| c.id.key.as_str()).collect();
                 let problem = format!("must name one of the credentials [{}]", keys.join(", "));
                 return Err(error::invalid_field("credential_key", &problem));
             }
@@ -298,6 +302,8 @@ fn rotation(state: &State, id: &CredentialId) -> Option<RotationOutcome> {
     if refresh.health.is_final {
         return Some(RotationOutcome::Failed);
     }
+
+    // The requested mint has not had its ticket yet.
     if refresh.due_reason == Reason::Rotate {
         return None;
     }

@@ -47,6 +47,8 @@ impl<'s> Stored<'s> {
             .chain(permanent.map(|s| Self::Sandbox(s)))
             .chain(clients.map(|c| Self::Client(c)))
             .chain(state.webhooks.all.values().map(|w| Self::Webhook(w)));
+
+        // A platform profile has an empty workspace.
         all.filter(move |stored| {
             workspace.is_none_or(|w| ["", w.as_str()].contains(&stored.place().0))
         })
@@ -95,7 +97,7 @@ impl<'s> Stored<'s> {
         }
     }
 
-    /// The set of files that created it.
+    /// The set of files for which `evermint apply` created it; empty if it did not.
     pub(crate) fn set(self) -> &'s str {
         match self {
             Self::Profile(profile) => &profile.set,

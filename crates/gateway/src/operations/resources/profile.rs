@@ -19,8 +19,9 @@ use crate::operations::plan::diff::Diff;
 use crate::operations::profiles::{ProfileFinding, ProfileText};
 
 impl Operations {
-    /// Imports or replaces a profile. One that matches needs no role beyond that of the call.
-    /// Returns whether it is new.
+    /// Imports or replaces a profile, and returns whether it is new, with the differences. A
+    /// profile that equals the stored one is not written, so it needs no editor. `set` is the set
+    /// of files that declares it.
     pub(crate) async fn apply_profile(
         &self,
         call: &Call,
@@ -88,6 +89,8 @@ impl Operations {
         let adoption = set.claim(Stored::Profile(stored), &mut changes)?;
         if is_changed {
             changes.compare("", &fields(&stored.profile), &fields(profile));
+
+            // The comparison ignores the order of lists, so that must be what differs.
             if changes.fields.is_empty() {
                 changes.add("text", "(one order)", "(another order)");
             }

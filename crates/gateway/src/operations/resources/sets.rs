@@ -48,6 +48,9 @@ impl Set {
                 set: own.to_owned(),
             }));
         }
+
+        // A name that was derived from paths can differ for the same files, so only two chosen
+        // names are a conflict.
         if is_named(own) && is_named(other) {
             let message = format!(
                 "belongs to the set {other}, whose --prune would delete it; --adopt moves it to the set {own}"
@@ -85,7 +88,8 @@ impl Operations {
         )
     }
 
-    /// Moves an object to another set, which can then delete it.
+    /// Moves an object to another set. That set's `--prune` can then delete it, so this needs the
+    /// role for deleting the object.
     pub(crate) async fn adopt(
         &self,
         call: &Call,
@@ -117,6 +121,8 @@ impl SetRecorder {
         match command {
             command if set.is_empty() => command,
             Command::ApplyPlan(mut plan) => {
+                // `CreateForSet` cannot wrap the creation of a connector or a webhook, so a further
+                // command assigns their set.
                 let object = plan.edits.iter().find_map(|edit| match edit {
                     Command::CreateConnector(new) => Some(Key::Provider(new.provider.id)),
                     Command::CreateWebhook(new) => Some(Key::Webhook(new.id)),
@@ -129,7 +135,11 @@ impl SetRecorder {
                     .map(|edit| self.mark(edit))
                     .chain(assigned)
                     .collect();
-                plan.routes = plan.routes.into_iter().map(|set| self.mark(set)).collect();
+                plan.routes = plan
+                    .routes
+                    .into_iter()
+                    .map(|route| self.mark(route))
+                    .collect();
                 Command::ApplyPlan(plan)
             }
             command if CreateForSet::takes(&command) => {

@@ -1,7 +1,8 @@
-//! Attaches providers to sandboxes on terms: with a narrowed token, renamed variables or access
-//! rules.
+//! Attaches a provider to a sandbox on certain *terms*: with a narrowed token, renamed variables or
+//! access rules.
 //!
-//! Clients can have narrowed tokens too, and use the same checks.
+//! A narrowed token is minted for a derived credential, the *child* of the provider's own
+//! credential, its *parent*. Clients can have narrowed tokens too, and use the same checks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -59,7 +60,7 @@ impl Operations {
     /// narrowed token.
     ///
     /// If the issuer refuses that mint, the change is rolled back, unless that would give the
-    /// sandbox the unrestricted token again (G17).
+    /// sandbox the unrestricted token again (guarantee G17 in `docs/internals/invariants.md`).
     pub(crate) async fn set_attachment(
         &self,
         call: &Call,
@@ -105,6 +106,7 @@ impl Operations {
             );
             return Err(error::new(Reason::FailedPrecondition, message));
         }
+
         let narrowed = attachment.narrowed.clone();
         let mut warnings = rule_warnings(&attachment.rules);
         warnings.extend(self.narrowing_risk(&self.state(), provider.id, narrowed.as_ref()));
@@ -115,6 +117,9 @@ impl Operations {
             expected_version,
         }));
         let mut written = self.propose(&permit, command).await?;
+
+        // Roll back only a change that this call has made, and only if the caller waits for the
+        // mint. `sandbox` is still the version from before the change.
         let until = Instant::now() + wait.min(WAIT_MAX);
         let refusal = self.refused_narrowing(sandbox.id, provider.id, until).await;
         if let Some(cause) = refusal
@@ -157,6 +162,7 @@ impl Operations {
             );
             return Err(error::new(Reason::FailedPrecondition, message));
         }
+
         self.check_grant_is_whole(&provider, narrowed.as_ref(), until)
             .await?;
         written.state = self.state();
@@ -187,6 +193,8 @@ impl Operations {
             let refresh = child.refresh.as_ref()?;
             Some((refresh.health.clone(), refresh.failures))
         };
+
+        // `None` keeps waiting. `Some(None)` ends the wait without a refusal.
         let ended = self.wait_for(until, |state| match first_mint(state) {
             Some((health, _)) if health.verdict == Verdict::Pending => None,
             Some((health, 1..)) if health.verdict == Verdict::Misconfigured => {
@@ -221,8 +229,9 @@ impl Operations {
         ))
     }
 
-    /// Checks a narrowing against the profile and the refresh of the provider's credential `key`,
-    /// or of the only one that can be narrowed. `None` if nothing is given.
+    /// Checks the narrowing `given` against the profile and the refresh of the provider's
+    /// credential `key`, or of the only one that can be narrowed. `user` is the name of the sandbox
+    /// or client that gets the token. `None` if nothing is given.
     pub(crate) fn narrowed(
         &self,
         provider: &Provider,
@@ -321,6 +330,8 @@ fn parse_narrowing(
     mut given: BTreeMap<String, String>,
 ) -> Result<(NarrowBy, BTreeMap<String, String>), Error> {
     let invalid = |key: &str, problem: &str| error::invalid_field(&entry("narrow", key), problem);
+
+    // The default is the profile's first method that does not shrink the grant.
     let is_harmless =
         |by: &&NarrowBy| **by != NarrowBy::Grant || spec.grant != Some(GrantEffect::Shrinks);
     let default_method = spec

@@ -14,6 +14,9 @@ use crate::operations::Operations;
 use crate::ports::ProgramSetting;
 
 impl Operations {
+    /// Returns the environment variables that make a program use the shared agent at `url` as the
+    /// sandbox `name`, and the logins that its user still needs. `files` is the directory in which
+    /// the program has the agent's public files.
     pub(crate) async fn issue_sandbox_environment(
         self: &Arc<Self>,
         call: &Call,

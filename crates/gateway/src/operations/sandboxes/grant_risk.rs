@@ -19,7 +19,8 @@ use crate::operations::resources::Stored;
 
 impl Operations {
     /// Returns a warning if this is the first narrowing that uses a provider's refresh token, and
-    /// neither the profile nor an earlier narrowing tells how the issuer reacts.
+    /// neither the profile nor an earlier narrowing tells how the issuer reacts. `before` is the
+    /// state without this narrowing.
     pub(crate) fn narrowing_risk(
         &self,
         before: &State,
@@ -94,6 +95,9 @@ impl Operations {
         until: Instant,
     ) -> Option<String> {
         let parent = consumed_credential(provider, narrowed?)?;
+
+        // Keep waiting while the check is outstanding. Then take the status if the grant has
+        // shrunk.
         let checked = self.wait_for(until, |state| {
             match state
                 .credentials

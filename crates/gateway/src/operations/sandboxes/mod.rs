@@ -74,7 +74,9 @@ impl Operations {
 
     /// Suspends expired sandboxes, and deletes them once their expiry is certain. Never returns.
     pub(crate) async fn expire_sandboxes(&self) {
-        let mut seen = State::default().sandboxes;
+        // The inputs from which `next_expiry` was calculated. Clients are among them, because the
+        // sandboxes of a deleted backend are deleted too.
+        let mut seen_sandboxes = State::default().sandboxes;
         let mut seen_clients = State::default().clients;
         let mut seen_changes = ClockChanges::default();
         let mut seen_level = 0;
@@ -84,17 +86,21 @@ impl Operations {
             let state = self.state();
 
             // Finding the next expiry scans all sandboxes, so it is repeated only after a change.
-            if !seen.ptr_eq(&state.sandboxes)
+            if !seen_sandboxes.ptr_eq(&state.sandboxes)
                 || !seen_clients.ptr_eq(&state.clients)
                 || seen_changes != state.meta.clock_changes
                 || seen_level != state.meta.feature_level
             {
                 seen_level = state.meta.feature_level;
-                seen = state.sandboxes.clone();
+                seen_sandboxes = state.sandboxes.clone();
                 seen_clients = state.clients.clone();
                 seen_changes.clone_from(&state.meta.clock_changes);
-                next_expiry = seen.values().filter_map(|s| state.expiry_due_at(s)).min();
+                next_expiry = seen_sandboxes
+                    .values()
+                    .filter_map(|s| state.expiry_due_at(s))
+                    .min();
             }
+
             let (me, _) = self.replica.view.identity();
             let delay = match state.shards.get(&ShardId(0)) {
                 Some(owner) if owner.replica == me => Duration::ZERO,

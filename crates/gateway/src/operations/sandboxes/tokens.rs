@@ -1,5 +1,10 @@
 //! Issues, renews and revokes the tokens and secrets with which agents authenticate as a sandbox,
 //! and rotates the key that signs the tokens.
+//!
+//! A *sandbox token* is signed by the cluster, and an agent renews it before it expires. The tokens
+//! that descend from one issued token form a *chain*. A *sandbox secret* is what a program presents
+//! to a shared agent. It is derived from the sandbox's `token_epoch`, so that raising the epoch
+//! revokes tokens and secrets alike.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -184,6 +189,8 @@ impl Operations {
         let id = self.find::<Sandbox>(workspace, sandbox).await?.id;
         let command = Command::RevokeSandboxTokens(RevokeSandboxTokens { id });
         let written = self.propose(&permit, command).await?;
+
+        // Below the feature level that can revoke identity tokens, `revoked_at` stays unset.
         let sandbox = written.state.sandboxes.get(&id);
         if sandbox.is_some_and(|s| s.identity.is_some() && s.revoked_at.is_none()) {
             return Err(error::new(

@@ -1,6 +1,10 @@
 //! The most recent API calls of one sandbox, as its agents report them.
 //!
 //! Merging is idempotent, so a report may arrive twice, late, or at several replicas.
+//!
+//! A report has an agent's newest calls without gaps, and `count`, the number of all calls since
+//! that agent started. Together they give each call a number, which shows where two reports
+//! overlap.
 
 use std::collections::BTreeMap;
 
@@ -28,7 +32,8 @@ pub(crate) struct CallHistory {
     /// One report per agent, the most recently updated one last.
     #[prost(message, repeated, tag = "5")]
     pub(super) agents: Vec<v1::CallReport>,
-    /// The id of the backend that created the sandbox, or empty. It outlasts the sandbox here.
+    /// The id of the backend that created the sandbox, or empty. It decides who may read the
+    /// history after the sandbox was deleted.
     #[prost(string, tag = "6")]
     pub(super) backend: String,
 }
@@ -139,6 +144,9 @@ impl CallHistory {
 /// them.
 fn joined(a: v1::CallReport, b: v1::CallReport) -> v1::CallReport {
     let (mut earlier, mut later) = if a.count <= b.count { (a, b) } else { (b, a) };
+
+    // `before_later` calls precede the first one in `later`. If `earlier` reaches at least that
+    // far, its calls up to that point go in front.
     let before_later = later.count.saturating_sub(later.calls.len() as u64);
     if let Some(overlap) = earlier.count.checked_sub(before_later) {
         let overlap = usize::try_from(overlap).unwrap_or(usize::MAX);

@@ -57,7 +57,8 @@ impl Operations {
         Ok(())
     }
 
-    /// Records the reports of a shared agent, and tells it whether this replica can admit new
+    /// Records the reports of a shared agent, each of which has a key that proves its sandbox.
+    /// Tells the agent whether this replica is in contact with a leader, and so learns of new
     /// sandboxes.
     pub(crate) async fn check_in(
         &self,
@@ -153,6 +154,9 @@ impl Operations {
         }
         let state = self.state();
         let sandbox = state.sandbox_named(workspace, name);
+
+        // If the sandbox exists, only its own calls count. Otherwise, merging keeps those of the
+        // last sandbox that had the name.
         let mut history = sandbox.map_or(wanted, |s| CallHistory::for_sandbox(s, Vec::new()));
         for part in parts {
             if sandbox.is_none() || part.id == history.id {

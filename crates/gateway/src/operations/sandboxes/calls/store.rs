@@ -14,7 +14,8 @@ type SandboxName = (String, String);
 pub(super) struct CallStore {
     /// The key of each history in `by_age`.
     keys: HashMap<SandboxName, u64>,
-    /// Each history and its size, by the number of its last report.
+    /// Each history and its size in bytes. The key is the value of `reports` at its last update, so
+    /// the least recently updated one is first.
     by_age: BTreeMap<u64, (CallHistory, usize)>,
     /// The number of reports so far.
     reports: u64,
