@@ -45,9 +45,9 @@ impl StoredResponse {
         let credential = state.credentials.get(&self.credential);
         state.meta.position < self.position
             || credential.is_some_and(|credential| {
-                let refresh = credential.refresh.as_ref();
+                // The mint may have tested a new grant, which has an epoch of its own.
                 credential.generation == self.generation
-                    && refresh.is_some_and(|refresh| refresh.epoch == self.epoch)
+                    && credential.refresh_of(self.epoch).is_some()
             })
     }
 }
