@@ -415,6 +415,27 @@ async fn a_service_account_of_another_universe_signs_its_own_tokens() {
 }
 
 #[tokio::test]
+async fn an_impersonation_in_another_universe_is_not_dropped() {
+    let file = json!({
+        "type": "impersonated_service_account",
+        "service_account_impersonation_url":
+            "https://iamcredentials.s3nsapis.fr/v1/projects/-/serviceAccounts/weak@p:generateAccessToken",
+        "source_credentials": {
+            "type": "service_account",
+            "client_email": "robot@p.s3ns.iam.gserviceaccount.com",
+            "private_key": RSA.as_str(),
+            "universe_domain": "s3nsapis.fr",
+        },
+    })
+    .to_string();
+    let secret = [("service_account_json", file.as_str())];
+    let mut order = order(Strategy::GoogleServiceAccountJwt, "", &[], &secret);
+    order.config.scopes = vec![CLOUD.to_owned()];
+    let failure = minter(|_| ()).mint(order).await.unwrap_err();
+    assert!(failure.cause.contains("another universe"), "{failure:?}");
+}
+
+#[tokio::test]
 async fn a_foreign_token_is_downloaded_only_from_an_allowed_url() {
     let issuer = Issuer::start(Reply::Choose(Arc::new(|seen: &Seen| {
         let body = if seen.head.starts_with("GET /identity") {

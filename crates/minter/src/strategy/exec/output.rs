@@ -71,7 +71,9 @@ pub(super) enum UnusableOutput {
     SeveralLines,
     #[error("the listing of a folder; name one entry in it")]
     Folder,
-    #[error("a document or a quoted text; make it print only the key")]
+    #[error(
+        "a document or a quoted text; make it print only the key, for example with `sh -c '… | jq -r .FIELD'`"
+    )]
     Structured,
     #[error("something other than one word of ASCII characters")]
     NotOneWord,
@@ -131,7 +133,7 @@ impl OwnOutput {
             lifetime::from_field(&self.expires_in, now),
             until(self.expires_at.as_deref(), now),
         ]);
-        let lifetime = lifetime.or_else(|| lifetime::from_jwt(&self.token, Some(now)));
+        let lifetime = lifetime.or_else(|| lifetime::left_in_jwt(&self.token, now));
         let owner = owner_in_jwt(&self.token);
 
         let mut minted = Minted::new(Secret::from(self.token), lifetime);

@@ -215,11 +215,17 @@ impl CredentialRefresher for GoogleServiceAccountJwt {
     async fn refresh(&self, attempt: &Attempt<'_>) -> Result<Minted, Failure> {
         let material = &attempt.material;
         let account = SigningAccount::from_material(material)?;
+        let impersonated = google::impersonation(attempt, KEY_FILE);
         if account.is_foreign {
+            // The source account's own token may have more access than the one that was asked for.
+            if impersonated.is_some() {
+                let problem = "impersonates an account in another universe than googleapis.com, \
+                               which is not supported; use that account's own key";
+                return Err(bad_material(KEY_FILE, problem));
+            }
             return self_signed(attempt, &account);
         }
 
-        let impersonated = google::impersonation(attempt, KEY_FILE);
         let impersonated = google::checked_impersonation(attempt, KEY_FILE, impersonated)?;
         let url = token_endpoint(attempt).into_checked_url(attempt)?;
 
