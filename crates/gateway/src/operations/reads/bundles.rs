@@ -179,7 +179,8 @@ impl Operations {
             Early::Rejected,
             self.replica.now(),
         ) {
-            Ok(()) | Err(EarlyMintRefusal::NotBefore(_)) => {
+            // A mint in progress may be one in doubt, whose retry the report brings forward.
+            Ok(()) | Err(EarlyMintRefusal::NotBefore(_) | EarlyMintRefusal::InProgress) => {
                 self.accept_report(&permit, &credential).await?
             }
             refused => refused,

@@ -13,8 +13,8 @@ fn connection(w: &World) -> Arc<Credential> {
         .clone()
 }
 
-#[tokio::test]
-async fn a_report_brings_the_retry_of_a_lost_answer_forward() {
+/// A user whose second mint has lost its response.
+async fn with_lost_answer() -> World {
     let w = World::start().await;
     done(w.connect("ann", "good").await);
     let lost = Failure {
@@ -25,11 +25,37 @@ async fn a_report_brings_the_retry_of_a_lost_answer_forward() {
         retry_after_ms: None,
     };
     w.harness.cluster.fail(&connection(&w).id, lost);
+    w
+}
+
+#[tokio::test]
+async fn a_report_brings_the_retry_of_a_lost_answer_forward() {
+    let w = with_lost_answer().await;
 
     // The retry is put off while the access token works, until the app reports that an API has
     // refused generation 1.
     assert!(connection(&w).doubt().unwrap().waits());
     w.token("ann&refused=1").await;
+    assert!(connection(&w).doubt().is_none_or(|doubt| !doubt.waits()));
+}
+
+#[tokio::test]
+async fn an_agents_report_brings_that_retry_forward_too() {
+    let w = with_lost_answer().await;
+    let sandbox_token = w.sandbox("task", "ann").await;
+    assert!(connection(&w).doubt().unwrap().waits());
+
+    let report = v1::ReportTokenRequest {
+        provider: "calendar".to_owned(),
+        credential_key: connection(&w).id.key.to_string(),
+        generation: 1,
+        ..Default::default()
+    };
+    let mut bundles = w.harness.bundles();
+    bundles
+        .report_token(by(&sandbox_token, report))
+        .await
+        .unwrap();
     assert!(connection(&w).doubt().is_none_or(|doubt| !doubt.waits()));
 }
 
