@@ -85,6 +85,9 @@ pub async fn run_with(
     if let Some(unused) = proxies::unused(&settings.issuers_proxies, "issuers.proxies") {
         tracing::warn!("{unused}");
     }
+    for warning in settings.address_warnings() {
+        tracing::warn!("{warning}");
+    }
     for exposure in settings.exposures() {
         tracing::warn!("INSECURE: {exposure}: any program that reaches it can read all secrets");
     }

@@ -154,6 +154,37 @@ fn plain_text_and_calls_without_a_token_are_for_loopback_and_only_if_asked_for()
 }
 
 #[test]
+fn an_advertised_address_that_others_cannot_reach_gets_a_warning() {
+    for (name, listen, advertise, expected) in [
+        ("peer", "0.0.0.0:7444", "0.0.0.0:7444", "cannot connect"),
+        ("api", "[::]:7443", "https://[::]:7443", "cannot connect"),
+        ("peer", "127.0.0.1:7444", "192.0.2.1:7444", "only this host"),
+        (
+            "api",
+            "127.0.0.1:7443",
+            "https://a.example",
+            "only this host",
+        ),
+        ("api", "127.0.0.1:7443", "https://localhost:7443", ""),
+        ("peer", "0.0.0.0:7444", "a.example:7444", ""),
+    ] {
+        let text = format!("{name}_listen = \"{listen}\"\n{name}_advertise = \"{advertise}\"\n");
+        let warnings = Settings::from_toml(&text).unwrap().address_warnings();
+        assert_eq!(warnings.is_empty(), expected.is_empty(), "{text}");
+        assert!(warnings.concat().contains(expected), "{warnings:?}");
+    }
+}
+
+#[test]
+fn the_address_of_a_peer_may_be_a_url() {
+    let text = "peers = [\"https://a.example:7444/\", \"b.example:7444\"]\n\
+                peer_advertise = \"https://c.example:7444\"\n";
+    let settings = Settings::from_toml(text).unwrap();
+    assert_eq!(settings.peers, ["a.example:7444", "b.example:7444"]);
+    assert_eq!(settings.peer_advertise.unwrap(), "c.example:7444");
+}
+
+#[test]
 fn settings_that_do_not_go_together_are_refused() {
     let files = "peer_tls_ca = \"a\"\npeer_tls_cert = \"c\"\npeer_tls_key = \"k\"\n";
     for (extra, wrong) in [

@@ -6,6 +6,7 @@
 //! [`FILE_ONLY`]. `deploy/evermint.toml` repeats names and defaults for people, and a test compares
 //! them.
 
+mod addresses;
 mod console;
 pub mod export_target;
 pub mod file;

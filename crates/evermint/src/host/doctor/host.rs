@@ -23,6 +23,9 @@ pub(super) async fn check(settings: &Settings, findings: &mut CheckResults) {
         Ok(()) => findings.ok("configuration", "the settings are consistent"),
         Err(error) => findings.error("configuration", &error, "correct the settings"),
     }
+    for warning in settings.address_warnings() {
+        findings.warning("addresses", warning, "correct the settings");
+    }
     disk(settings, findings);
     backup_directory(settings, findings);
     for path in [
