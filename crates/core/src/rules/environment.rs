@@ -1,7 +1,8 @@
 //! A sandbox's environment: its variables, their sources, and the endpoints to which secrets may be
 //! sent.
 //!
-//! The *handle* in a placeholder identifies a minted value across its mints.
+//! The placeholder of a minted value has the form `openshell:resolve:env:sHANDLE_KEY`. Its *handle*
+//! identifies that value across its mints. A static value has a revision there, as in `v12_KEY`.
 //!
 //! The environment depends only on the bundle's inputs and the profiles, so all replicas calculate
 //! the same handles. An error in one provider becomes a [`Problem`] and does not affect others.
@@ -23,8 +24,9 @@ use crate::profile::route::{NoUpstream, Upstream};
 use crate::profile::{Auth, Profile};
 use crate::provider::Provider;
 
-/// Hosts that built-in profiles have had since release 0.1.3. They are no part of handles, so that
-/// programs under an earlier agent keep their placeholders while the cluster is upgraded.
+/// The hosts that built-in profiles have gained in release 0.1.3 or later. They are left out of
+/// handles, so that running programs keep their placeholders while the cluster is upgraded. List
+/// every host here that you add to a released profile.
 const ADDED_HOSTS: &[&str] = &[
     "raw.githubusercontent.com",
     "media.githubusercontent.com",
@@ -60,6 +62,10 @@ const ADDED_HOSTS: &[&str] = &[
     "*.aws.wxai.ibm.com",
     "private.*.aws.wxai.ibm.com",
     "api.*.aws.data.ibm.com",
+    "*.pkg.dev",
+    "datasets-server.huggingface.co",
+    "eu.openrouter.ai",
+    "us.openrouter.ai",
     "*.services.ai.azure.us",
     "api.githubcopilot.com",
     "api.{GITHUB_HOST}",
@@ -79,7 +85,7 @@ const ADDED_HOSTS: &[&str] = &[
 pub struct Environment {
     /// The credentials of the attached providers, in the order of attachment, then by key.
     pub secrets: Vec<SecretPart>,
-    /// The variables without secrets, in the order of attachment, then by name.
+    /// The variables without secrets, in the order of attachment.
     pub plain: Vec<Plain>,
     /// Variables that are not delivered.
     pub problems: Vec<Problem>,
@@ -205,13 +211,14 @@ impl<'a> EnvironmentBuilder<'a> {
         }
 
         // Handles do not depend on routes, so running programs keep their placeholders when a route
-        // changes.
+        // changes. `attached.profile` is set only for an imported profile.
         let built_in = profile.filter(|_| attached.profile.is_none());
         let handle_bindings = built_in.map_or_else(
             || bindings.to_vec(),
             |profile| profile.bindings_without(&provider.config, ADDED_HOSTS),
         );
         for credential in &attached.credentials {
+            // A narrowed credential has a key of its own, and the profile knows only its `base`.
             let mut variables: Vec<Variable> = credential
                 .names()
                 .into_iter()
@@ -256,6 +263,7 @@ impl<'a> EnvironmentBuilder<'a> {
             }
         }
 
+        // Without a route, only a variable can lead programs to the provider's model gateway.
         if let Some(profile) = profile
             && destinations.has_unrouted_gateway()
         {
@@ -354,8 +362,8 @@ fn variable(
 /// The name of a minted value in placeholders. It stays the same between mints, and changes with
 /// the configuration, the sandbox, the provider or the endpoints. `None` for a static value.
 ///
-/// For a connector, only the sandbox and the connector count: a program gets its placeholder before
-/// the user's login.
+/// For a connector, the configuration and the endpoints do not count, because a program gets its
+/// placeholder before the user's login.
 fn handle(
     sandbox: SandboxId,
     credential: &Credential,
