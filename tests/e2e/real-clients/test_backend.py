@@ -189,6 +189,7 @@ def test_a_backend_manages_its_tasks_and_gets_no_token_from_them(product):
         assert list(backend.sandboxes("bob")) == []
 
     wait_for("the calls are on record", lambda: len(backend.calls(task.name).get("calls", [])) >= 3)
+    assert "token-echoed" in [call.get("reason") for call in backend.calls(task.name)["calls"]]
     assert backend.connection("calendar", "ann")["user"] == "ann"
     backend.disconnect("calendar", "ann")
     assert backend.connection("calendar", "ann") is None

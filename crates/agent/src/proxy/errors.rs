@@ -36,6 +36,10 @@ pub(super) fn connection_error(
     };
     let hint = match error {
         NoConnection::Unreachable(_) if !endpoint.is_loopback() => state.destinations.proxy_hint(),
+        // Servers print this address when they start, so programs copy it.
+        NoConnection::Local(ip) if ip.is_unspecified() => {
+            "; for a server that the program has started itself, use localhost instead"
+        }
         _ => "",
     };
     ErrorResponse::new(status, reason, format!("{endpoint}: {error}{hint}"))

@@ -22,7 +22,7 @@ use crate::error_response::REASON;
 use crate::telemetry::recorder::{Outcome, Recorder};
 use crate::telemetry::usage::{ScannedUsage, UsageScanner};
 use crate::upstream::body::{Body, BoxError};
-use crate::upstream::echo::SentSecret;
+use crate::upstream::echo::{EchoedToken, SentSecret};
 
 /// Longest text in a record, in bytes.
 const TEXT_MAX: usize = 512;
@@ -234,6 +234,9 @@ impl HttpBody for RecordedBody {
             && let Some(data) = frame.data_ref()
         {
             scanner.feed(data);
+        }
+        if matches!(&frame, Some(Err(error)) if error.is::<EchoedToken>()) {
+            EchoedToken::REASON.clone_into(&mut this.running.call.reason);
         }
         this.running.has_ended = match &frame {
             Some(Ok(_)) => this.body.is_end_stream(),

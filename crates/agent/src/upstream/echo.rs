@@ -58,6 +58,11 @@ pub(crate) struct EchoedToken {
     host: String,
 }
 
+impl EchoedToken {
+    /// The reason in the agent's response, and in the record of the call.
+    pub(crate) const REASON: &str = "token-echoed";
+}
+
 impl EchoDetector {
     /// Creates the detector for a request that contains `secrets`. If an echo has to be blocked,
     /// this also changes the request so that the response is not compressed, because the detector
@@ -139,7 +144,7 @@ impl EchoDetector {
     pub(crate) fn check_headers(&mut self, headers: &mut HeaderMap) -> Result<(), ErrorResponse> {
         self.check_fields(headers).map_err(|echoed| {
             let text = echoed.to_string();
-            ErrorResponse::new(StatusCode::BAD_GATEWAY, "token-echoed", text)
+            ErrorResponse::new(StatusCode::BAD_GATEWAY, EchoedToken::REASON, text)
         })
     }
 

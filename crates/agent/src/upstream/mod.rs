@@ -224,7 +224,12 @@ impl UpstreamClient {
                 Ok(response)
             }
             Ok(Err(error)) if error.is_connect() => {
-                Err(UpstreamFailure::Unreachable(root_cause(&error)))
+                let mut cause = root_cause(&error);
+                if cause.contains("UnknownIssuer") {
+                    cause += "; if the server or your network's proxy has a private CA, give the \
+                              agent its certificate with --upstream-ca";
+                }
+                Err(UpstreamFailure::Unreachable(cause))
             }
             Ok(Err(error)) if is_unprocessed(&error) => {
                 // A server that is reloading closes its other connections too.

@@ -101,7 +101,12 @@ impl Signature {
             None if parameter("AWSAccessKeyId").is_some_and(|v| is_placeholder(&v)) => None,
             None => return Ok(None),
         };
-        let signature = signature.ok_or_else(|| unsupported("it is not Signature Version 4"))?;
+        let signature = signature.ok_or_else(|| {
+            unsupported(
+                "it is not Signature Version 4; choose that in the program (in boto3: \
+                 Config(signature_version=\"s3v4\"))",
+            )
+        })?;
 
         let has_signatures = |payload: &str| payload.starts_with("STREAMING-AWS4");
         if header(PAYLOAD).is_some_and(|p| has_signatures(p) && !p.starts_with(SIGNED_CHUNKS)) {
@@ -315,7 +320,7 @@ fn without_signature(uri: &Uri) -> Result<Uri, ErrorResponse> {
 
 fn unsupported(problem: &str) -> ErrorResponse {
     let text = format!(
-        "cannot sign this request for AWS, because {problem}; start the agent with --metadata aws, so that the program signs with live keys"
+        "cannot sign this request for AWS, because {problem}; as a last resort, start the agent with --metadata aws, so that the program signs with live keys"
     );
     ErrorResponse::new(StatusCode::BAD_REQUEST, "signature-unsupported", text)
 }
