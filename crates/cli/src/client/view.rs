@@ -43,7 +43,12 @@ fn readable_cell(client: &v1::Client, separator: &str) -> Cell {
 fn attachable(backend: &v1::Backend) -> Vec<String> {
     let connectors = backend.connectors.iter();
     let mut all = Vec::from_iter(connectors.map(|name| format!("connector {name}")));
-    all.extend(backend.providers.iter().cloned());
+    all.extend(
+        backend
+            .providers
+            .iter()
+            .map(|name| format!("provider {name}")),
+    );
 
     let labels = crate::common::labels::shown(&backend.labels);
     if !labels.is_empty() {

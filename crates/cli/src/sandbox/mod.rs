@@ -240,7 +240,7 @@ async fn list(args: ListArgs, client: &ClientContext) -> Result<()> {
         all_workspaces: args.all_workspaces,
         page_size: PAGE,
         page_token,
-        user: String::new(),
+        user: None,
     };
     let sandboxes = all_pages(client, request, |page| {
         (page.sandboxes, page.next_page_token)

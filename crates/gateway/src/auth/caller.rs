@@ -276,10 +276,9 @@ impl Call {
     }
 }
 
-/// The error for an OAuth client that calls a method of the gRPC API other than those about its
-/// connector.
+/// The error for a client or a backend that makes a call for which it would need a role.
 pub(crate) fn client_denied() -> Error {
-    error::denied("an OAuth client may read its tokens, and nothing else")
+    error::denied("this call is for operators, and not for a client or a backend")
 }
 
 /// The audit entry of a caller; `None` if it did not authenticate.

@@ -1,6 +1,8 @@
 //! Connectors: their links, and the tokens of their users.
 
 mod audit;
+mod backend_walk;
+mod backends;
 mod grants;
 mod links;
 mod management;

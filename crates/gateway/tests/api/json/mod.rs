@@ -101,6 +101,17 @@ impl JsonApi {
         request.body(Value::Object(fields).to_string())
     }
 
+    /// A request for a method, with `x` for each name in its path. `None` if it has no path.
+    pub(crate) fn any_request(&self, grpc: &str) -> Option<RequestBuilder> {
+        let mut operations = self.operations();
+        let (_, _, operation) = operations.find(|(_, _, found)| found["x-grpc-method"] == grpc)?;
+        let parameters = operation["parameters"].as_array()?.iter();
+        let in_path = parameters.filter(|parameter| parameter["in"] == "path");
+        let fields =
+            in_path.map(|parameter| (parameter["name"].as_str().unwrap().to_owned(), "x".into()));
+        Some(self.request(grpc, fields.collect()))
+    }
+
     /// As [`answer`](crate::calls::answer). An error has its message and its reason, but no code.
     pub(crate) async fn answer(
         &self,

@@ -108,12 +108,13 @@ impl Sandboxes for Services {
         };
         let (workspace, page) = page::request(workspace, request.all_workspaces, token, size)?;
 
+        // A script that stops one user's tasks must not get everybody's if its variable is empty.
+        if request.user.as_deref() == Some("") {
+            return Err(crate::error::invalid_field("user", "must not be empty").into());
+        }
         let is_wanted = |sandbox: &Sandbox| {
-            request.user.is_empty()
-                || sandbox
-                    .user
-                    .as_ref()
-                    .is_some_and(|user| user.as_str() == request.user)
+            let user = sandbox.user.as_ref().map(|user| user.as_str());
+            request.user.is_none() || user == request.user.as_deref()
         };
         let list = self
             .operations
