@@ -16,7 +16,7 @@ credentials:
           - {name: client_secret, aliases: [ZOOM_CLIENT_SECRET], required: true, secret: true}
           - {name: client_auth, default: client_secret_basic}
           - {name: grant_type, default: account_credentials}
-          - {name: param.account_id, aliases: [ZOOM_ACCOUNT_ID], description: The id of the account, required: true}
+          - {name: param.account_id, aliases: [ZOOM_ACCOUNT_ID, account_id], description: The id of the account, required: true}
       - strategy: oauth2-refresh-token
         token_url: https://zoom.us/oauth/token
         revoke_url: https://zoom.us/oauth/revoke

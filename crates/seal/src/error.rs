@@ -18,7 +18,7 @@ pub enum Error {
     /// The KEK file is readable by its group or by others.
     #[error(
         "the KEK file {path} may be read by others (mode {mode:04o}); run `chmod 600 {path}`, \
-         or allow it in the configuration"
+         or set kek_any_mode (--kek-any-mode) if the file is on a read-only volume"
     )]
     KekFileOpen {
         /// The file.

@@ -47,8 +47,8 @@ pub enum EndpointProblem {
     /// Neither a profile nor the settings allow this token endpoint.
     #[error(
         "at {host} is not among the allowed ones: list {host:?} in issuers.allow_endpoints of \
-         the replicas, or have an admin import a profile with it for the platform (see \
-         --platform in `evermint provider profile import --help`)"
+         the replicas (--issuers-allow-endpoints of `serve` and `up`), or have an admin import a \
+         profile with it for the platform (see --platform in `evermint provider profile import --help`)"
     )]
     NotAllowed { host: String },
     /// The settings do not list this URL, and it is of a kind that no profile can allow.
@@ -101,7 +101,7 @@ impl EndpointRules {
     ) -> Result<(), EndpointRefused> {
         let endpoint = self.check(text)?;
         let listed = || self.patterns.iter().any(|p| p.matches(&endpoint.url));
-        // `check` rejects loopback unless it is allowed.
+        // Unless loopback is allowed, `check` rejects its addresses, and the lookup its names.
         let is_loopback = || endpoint.url.host_str().is_some_and(is_loopback);
         if fixed.contains(text) || listed() || is_loopback() {
             return Ok(());

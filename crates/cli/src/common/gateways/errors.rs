@@ -162,7 +162,8 @@ pub(super) fn no_gateway_error(failures: &[(&str, Status)]) -> anyhow::Error {
     } else if failures.iter().all(|(url, _)| personal::is_local(url)) {
         "start your local replica with `evermint up` or a demonstration with `evermint dev`, or name a running cluster with --gateway"
     } else {
-        "check that the replicas are running and reachable; `evermint context list` shows the stored gateways"
+        "check that the replicas are running and reachable, and that they accept your client certificate if you use one; \
+         `evermint context list` shows the stored gateways"
     };
     advised(
         format!("no gateway could serve the call ({})", lines.join("; ")),

@@ -123,7 +123,7 @@ impl CommandFailure<'_> {
     /// `errors` is the command's error output.
     fn uncertain_remedy(&self, errors: &str) -> String {
         if self.is_for_key && self.is_trial {
-            return "correct the command, or log in to its service; it runs in /, without a terminal, and gets \
+            return "correct the command, or log in to its service; it runs in /, without a shell or a terminal, and gets \
                     further variables such as VAULT_TOKEN or PATH only with --command-env NAME"
                 .to_owned();
         }
@@ -144,6 +144,12 @@ impl CommandFailure<'_> {
                 tool.program(),
                 tool.login_command(self.line, errors)
             ),
+            // The test run had the session of the user's shell, but the replica passes on its own.
+            None if is_saved_key(self.name) && errors.contains("D-Bus") => {
+                "the replica was started outside of your desktop session, so the command cannot \
+                 reach its keyring; run `evermint down` and `evermint up` in that session"
+                    .to_owned()
+            }
             None if is_saved_key(self.name) => format!(
                 "run {} yourself, and correct the error; if it works there, save it again with \
                  --from-command and its --command-env options; if a secret manager often has to be \
