@@ -206,11 +206,14 @@ impl Words {
         let token_has_ended =
             self.contains_any(PERMANENTLY_INVALID) || self.contains_any(INVALID_TOKEN);
         if self.contains_any(REFRESH_TOKEN) {
-            // "The client may not use refresh tokens" is about the client; "expired or issued to
-            // another client" is not.
-            let blames_something_else = self.contains_any(MALFORMED_REQUEST)
-                || self.contains_any(&["secret", "disabled", "scope"]);
+            // "Invalid scope for this refresh token" is not about the grant. `OTHER_SUBJECTS` would
+            // exclude too much here, such as "refresh token expired or issued to another client".
+            let other_causes = ["secret", "assertion", "certificate", "disabled", "scope"];
+            let blames_something_else =
+                self.contains_any(MALFORMED_REQUEST) || self.contains_any(&other_causes);
             let has_ended = token_has_ended && !blames_something_else;
+
+            // A revoked refresh token is dead, whatever else the sentence mentions.
             return (has_ended || self.contains_any(&["revoked"])).then_some(DeadGrant::Named);
         }
 
