@@ -1,8 +1,8 @@
 //! The payload of each command. The names of the fields are part of the
 //! [stored format](crate::encoding).
 //!
-//! Each struct belongs to the variant of `Command` with the same name, and has a handler in
-//! `crate::apply`. Its documentation says what the command does, and when it is *refused*, which
+//! Most structs belong to the variant of `Command` with the same name, and have a handler in
+//! `crate::apply`. Their documentation says what the command does, and when it is *refused*, which
 //! means that it changes nothing. Secrets are sealed before they are put into a command.
 //!
 //! Terms in this file:

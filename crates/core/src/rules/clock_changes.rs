@@ -70,8 +70,10 @@ impl ClockChanges {
         self.jumped_since(start) - self.undone_since(start)
     }
 
-    /// The most by which the difference between today's date and any earlier date can be too large,
-    /// because of jumps that may still turn out to be wrong.
+    /// How much too old something can look, because of jumps that may still turn out to be wrong.
+    ///
+    /// This is the largest [`uncertain_since`](Self::uncertain_since) for any start. The earliest
+    /// start is not enough, because there an old correction can cancel a later jump.
     pub fn date_uncertainty(&self) -> Duration {
         let just_before = |change: &ClockChange| change.at.minus(Duration::from_millis(1));
         let starts = self.0.iter().map(just_before);

@@ -55,13 +55,14 @@ impl Flight {
             return None;
         }
 
-        // A replica that has returned together with the quorum may be about to commit the response
-        // that this mint would otherwise retry.
+        // Wait for a moment after regaining contact with a quorum. The previous owner may be back
+        // too, and about to commit the response in its journal that this mint would retry.
         if now.contact_duration < facts.recovery_grace {
             return None;
         }
 
-        // A retry that starts within the issuer's grace period must also be sent within it.
+        // Some issuers accept a spent refresh token again for a short time, their grace period. A
+        // retry that starts within it must also be sent within it.
         let send_within = facts
             .grace
             .filter(|grace| now.cluster <= grace.window.last_start)

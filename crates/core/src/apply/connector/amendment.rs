@@ -121,6 +121,7 @@ impl Tx<'_> {
         let has_refresh_token =
             !refresh.is_logging_in() && !matches!(token, Some(GrantToken::Access(_)));
 
+        // A grant that was issued to an earlier client id cannot test the current client.
         has_refresh_token
             && connection.has_accepted_grant()
             && !self.state.has_former_client(connection)
@@ -156,7 +157,8 @@ impl Tx<'_> {
         amendment: &Amendment,
     ) -> Option<()> {
         // The amendments that are still queued were planned without this one. Merge it into them,
-        // so that they do not revert it.
+        // so that they do not revert it: start from this one, and apply what `later` changes of the
+        // `stored` configuration. Secrets need no merge, because each lists only those it changes.
         let stored = self.stored_as_amendment(template_id)?;
         self.update_pending(template_id, |pending| {
             for later in &mut pending.queue {

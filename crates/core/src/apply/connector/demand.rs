@@ -40,10 +40,12 @@ impl Tx<'_> {
             return changed(false);
         }
 
+        // Record that a reader waits. The mint is then no longer treated as background work, which a
+        // keep-alive or the retry of an idle connection otherwise is.
         refresh.is_wanted |= is_promoted || refresh.failures > 0;
         match wanted_from {
-            // Several replicas can ask at once. A late request must not shorten the pause after the
-            // next failure too.
+            // After a failure, `from` is the end of a minimum pause. Several replicas can ask at
+            // once, and a request that arrives after the next failure must respect its new pause.
             Some(from) if refresh.failures > 0 => refresh.due_at = from.max(now),
             // The gateway has decided that it is time, and its clock can be ahead of the stamp.
             Some(_) => refresh.due_at = now,
@@ -87,6 +89,8 @@ impl Tx<'_> {
         };
 
         refresh.config = refresh.config.following(&template.config).interned();
+
+        // A rotation that was requested during the mint stays due.
         if refresh.due_reason != Reason::Rotate {
             refresh.is_wanted = false;
             let earliest = self.stamp.at + Duration::from_millis(self.settings().backoff_base_ms);

@@ -20,15 +20,16 @@ use crate::spent::REFRESH_TOKEN;
 use crate::stored_changes::Undo;
 
 impl Tx<'_> {
-    /// Saves an undo before the request of `refresh` is changed in place, if `can_return` is set.
-    /// An existing undo is kept instead, because it has the last configuration that minted.
+    /// Saves an undo before the request of `refresh` is changed in place, if the stored one is
+    /// worth returning to (`has_fallback`). An existing undo is kept instead, because it has the
+    /// last configuration that minted.
     pub(super) fn keep_undo(
         &self,
         credential: &Credential,
         refresh: &mut Refresh,
-        can_return: bool,
+        has_fallback: bool,
     ) {
-        let new = can_return.then(|| self.undo_of(credential, refresh));
+        let new = has_fallback.then(|| self.undo_of(credential, refresh));
         let changes = refresh.change_at(self.stamp.position);
         changes.legacy_undo = changes.legacy_undo.take().or(new);
 
@@ -60,6 +61,7 @@ impl Tx<'_> {
             .take_if(|undo| undo.attempt < ticket.attempt)
             .is_some()
         {
+            // The undo held the previous secrets, which must leave the log too.
             self.require_log_purge();
         }
     }
@@ -87,6 +89,8 @@ impl Tx<'_> {
         refresh.material = SmallMap::from(material);
         refresh.config = undo.config.interned();
         refresh.health = undo.health;
+
+        // A rotation that was requested during the mint stays due.
         if refresh.due_reason != Reason::Rotate {
             (refresh.due_at, refresh.due_reason) = undo.due;
         }

@@ -112,18 +112,15 @@ impl Operations {
         })
     }
 
-    /// Catches up with the leader if a reader continues after a record `number` that this replica
-    /// does not have. If the record is still missing then, the reader knows that the number comes
-    /// from another history, and not just from a replica that was further ahead.
+    /// Catches up with the leader if this replica does not have the record `number` yet.
+    ///
+    /// An export continues after the last record that it has read, perhaps at another replica. If
+    /// that record is still missing afterwards, the cluster has been restored since.
     pub(crate) async fn reach_audit_record(&self, number: u64) {
-        let state = self.state();
-        if number
-            > state
-                .meta
-                .audit_head
-                .number
-                .max(state.meta.routine_head.number)
-        {
+        // Security events and routine ones form two chains, with one sequence of numbers.
+        let meta = &self.state().meta;
+        let newest = meta.audit_head.number.max(meta.routine_head.number);
+        if number > newest {
             // The trail stays readable without a leader.
             let _ = self.replica.catch_up_if_possible().await;
         }

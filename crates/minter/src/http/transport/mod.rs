@@ -5,9 +5,10 @@
 //! [`IssuerResponse`], or a [`NoAnswer`] that says reliably whether the request was sent.
 //!
 //! Connections are not reused: an issuer may close an idle connection while the request is written,
-//! and then it is unknown whether the grant was used. Only HTTP/1.1 is used, because it requests
-//! the body in the poll that writes it (see `deadline`). Redirects, cookies, compression and
-//! retries are disabled.
+//! and then it is unknown whether the grant was used. Only HTTP/1.1 is used, because it asks for
+//! the body at the moment of writing it, so the body can check the deadline then (see `deadline`).
+//! A request without a body uses up no material, and is checked only before it connects. Redirects,
+//! cookies, compression and retries are disabled.
 //!
 //! A proxy gets a `CONNECT` request and then forwards bytes, so it sees the issuer's name but not
 //! the request.
@@ -172,8 +173,9 @@ impl Transport {
             return Ok(*permit);
         }
 
-        // After a longer wait, too little time is left for the response, and a single-use token
-        // could be lost.
+        // An open circuit breaker lets one request, its probe, test the issuer, and others wait for
+        // the result. After a longer wait, too little time is left for the response, and a
+        // single-use token could be lost.
         let max_wait = deadline.remaining() / 2;
         let entering = limiter.enter_after_probe(deadline.requester(), max_wait);
         match within_deadline(deadline, entering).await {
@@ -220,7 +222,8 @@ impl Transport {
         let (route, permit) = route?;
         let issuer = route.name;
 
-        // The request body takes `right` when it is written, which tells whether anything was sent.
+        // `right` is a one-time permission to write the request. Either the body takes it when it
+        // is written, or dropping `revoke` takes it away, for example if the caller is cancelled.
         let right = Arc::new(SendRight::default());
         let revoke = RevokeOnDrop(Arc::clone(&right));
         let mut exchange = pin!(PreparedAddresses::scope(
@@ -240,16 +243,17 @@ impl Transport {
         }
 
         drop(revoke);
-        // Once the right is revoked, a request that has not been written never will be. Revoking it
-        // again only reads the result.
+        // A request that has not been written by now never will be. `revoke` returns true if the
+        // body has never taken the right.
         let delivery = if right.revoke() {
             Delivery::Unsent
         } else {
             Delivery::MaybeSent
         };
 
-        // Report to the circuit breaker. A request that was held back by the deadline or by an
-        // unconfirmed ticket says nothing about the issuer, so its permit is only dropped.
+        // Report to the circuit breaker. A request that this replica has held back, because of the
+        // deadline or because the leader did not confirm the mint's ticket, says nothing about the
+        // issuer, so its permit is only dropped.
         match outcome {
             Some(Ok(answer)) => {
                 if answer.status.is_server_error() {
