@@ -31,6 +31,7 @@ mod soak;
 mod status;
 mod streams;
 mod tokens;
+mod tool_rules;
 mod watchers;
 mod writes;
 
@@ -181,6 +182,7 @@ async fn run(args: &Args) -> anyhow::Result<()> {
     if wanted(Which::Calls) {
         model_calls::run(repeated.0, repeated.1, args.baseline.as_deref()).await?;
         calls::run(repeated.0, repeated.1).await?;
+        tool_rules::run(repeated.0, repeated.1).await?;
         streams::run().await?;
     }
     if wanted(Which::Writes) || wanted(Which::Failover) {
