@@ -145,6 +145,18 @@ except Exception as error:
     assert for_vault == "the next source is tried"
 
 
+def test_langchain_takes_a_token_provider_with_the_line_of_the_manual(sandbox):
+    sandbox.attach("azure")
+    code = f"""
+from azure.identity import DefaultAzureCredential, get_bearer_token_provider
+from langchain_openai import AzureChatOpenAI
+tokens = get_bearer_token_provider(DefaultAzureCredential(), "https://cognitiveservices.azure.com/.default")
+AzureChatOpenAI(azure_endpoint="https://contoso.openai.azure.com/", azure_deployment="{GPT}", api_version="2024-10-21",
+    azure_ad_token_provider=tokens, azure_ad_token=None).invoke("Hi")"""
+    python(sandbox, code, interpreter=OLDER)
+    assert {api for api, _ in world.used} == {"azure"}
+
+
 def test_llamaindex_follows_an_azure_route_with_its_class_for_openai(sandbox):
     sandbox.attach("azure", GPT)
     code = "from llama_index.llms.openai import OpenAI; print(OpenAI(model='gpt-4o').complete('Hi'))"

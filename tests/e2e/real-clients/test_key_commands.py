@@ -202,3 +202,22 @@ def test_a_thousand_sandboxes_cause_one_run_and_one_event_per_key(team, cluster)
     assert json.loads(team.evermint("webhook list -o json"))["webhooks"][0]["waiting"] == 2
     assert 'evermint_key_refused_seconds{credential="STRIPE_API_KEY"' in http.get("http://127.0.0.1:7300/metrics").text
     team.evermint("webhook delete hook")
+
+
+def test_a_command_that_prompts_at_the_terminal_fails_immediately(laptop):
+    laptop.run("printf '#!/bin/sh\\nread -r answer </dev/tty\\n' > ~/prompting; chmod +x ~/prompting")
+    create = "evermint provider create prompted --type openai --from-command ~/prompting"
+    printed = laptop.attempt(f"timeout 20 script --quiet --return --command '{create}' /dev/null </dev/zero")
+    assert printed.returncode == 1, printed
+    assert "asks for input at the terminal" in printed.stdout
+
+
+def test_a_failure_shows_the_command_and_the_error_of_a_pipe(laptop):
+    create = "evermint provider create piped --type openai --from-command"
+    assert "not found" in laptop.attempt(f"""{create} "sh -c 'no-such-manager | cut -d: -f2'" """).stderr
+    assert "--command-env" not in laptop.attempt(f"{create} 'echo null'").stderr
+
+    laptop.run(f"echo made-up > ~/piped-key; {create} 'cat ~/piped-key'; rm ~/piped-key")
+    failed = laptop.attempt("evermint provider rotate piped --wait")
+    assert "piped-key` yourself" in failed.stdout + failed.stderr
+    assert "replica's machine" not in failed.stdout + failed.stderr

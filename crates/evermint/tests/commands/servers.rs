@@ -477,3 +477,67 @@ async fn replacing_a_profile_of_the_platform_by_a_file_is_announced() {
     );
     team.0.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_vendors_new_key_does_not_go_to_the_gateway_of_a_route() {
+    const VENDOR: &str = "https://api.openai.com/v1";
+    for update in [
+        format!("provider update llm --credential OPENAI_API_KEY=new --config base_url={VENDOR}"),
+        format!("OPENAI_API_KEY=new OPENAI_BASE_URL={VENDOR} provider update llm --from-existing"),
+    ] {
+        let team = Team::start().await;
+        team.create("--type openai --credential OPENAI_API_KEY=old");
+        team.ok(&format!("{CHAT} --url {GATEWAY}"));
+
+        let updated = team.ok(&update);
+        assert!(
+            updated.err.contains("route inference.local stops working"),
+            "{updated:#?}"
+        );
+        assert_eq!(team.routes(), [""; 0]);
+        assert!(team.hosts_with("new").contains("api.openai.com"));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_key_from_the_environment_without_a_server_gets_a_warning_about_the_gateway_of_a_route() {
+    let team = Team::with_vendor().await;
+    let update = "OPENAI_API_KEY=new provider update llm --from-existing";
+    assert!(!team.ok(update).err.contains("warning"));
+
+    team.ok(&format!("{CHAT} --url {GATEWAY}"));
+    let updated = team.ok(update);
+    assert!(
+        updated.err.contains("llm.corp.example") && updated.err.contains("may be the vendor's"),
+        "{updated:#?}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_key_for_a_region_of_openrouter_stays_in_that_region() {
+    for (settings, hosts) in [
+        (
+            "",
+            &["eu.openrouter.ai", "openrouter.ai", "us.openrouter.ai"][..],
+        ),
+        (
+            "--config base_url=https://eu.openrouter.ai/api/v1",
+            &["eu.openrouter.ai"],
+        ),
+    ] {
+        let team = Team::start().await;
+        team.create(&format!(
+            "--type openrouter --credential OPENROUTER_API_KEY=key {settings}"
+        ));
+        assert_eq!(Vec::from_iter(team.hosts_with("key")), hosts);
+
+        team.ok(CHAT);
+        assert_eq!(Vec::from_iter(team.hosts_with("key")), hosts);
+        let host = if settings.is_empty() {
+            "openrouter.ai"
+        } else {
+            hosts[0]
+        };
+        assert_eq!(team.routes(), [format!("inference.local key {host}")]);
+    }
+}

@@ -9,6 +9,7 @@ use evermint_harness::{
     Admin, Cluster, Idp, Mints, Options, ReadMode, Refreshing, Sandboxes, eventually, evermint,
     release, say,
 };
+use evermint_proto::v1::clients_client::ClientsClient;
 use futures::future::join_all;
 
 use super::bad_input::run;
@@ -126,6 +127,66 @@ async fn new_options_are_refused_until_the_last_replica_is_upgraded() {
         succeeds(&cluster, command);
     }
     assert!(succeeds(&cluster, &words("credential env --provider llm")).contains("from-command"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replica_of_the_last_release_never_makes_a_backend_a_reader() {
+    let mut cluster = Cluster::start(Options {
+        binary: Some(release("2f5462c")),
+        ..Options::default()
+    })
+    .await;
+    let words = |line: &'static str| Vec::from_iter(line.split(' '));
+    for line in [
+        "provider create llm --type openai --credential OPENAI_API_KEY=made-up",
+        "sandbox create box",
+    ] {
+        assert!(run(&cluster, &words(line)).status.success(), "{line}");
+    }
+    let commands = [
+        words("client create app --backend --provider llm"),
+        words("sandbox attach box llm --deny-tool delete"),
+    ];
+
+    for n in 0..cluster.len() {
+        assert!(cluster.terminate(n, BOUND).success());
+        cluster.start_one_of(n, evermint());
+        cluster.ready(BOUND).await;
+        if n > 0 {
+            continue;
+        }
+
+        for (command, by_old) in commands.iter().zip(["all replicas", "deny_rules"]) {
+            assert_refused_by(&cluster, 0, command, "all replicas");
+            assert_refused_by(&cluster, 1, command, by_old);
+        }
+
+        // A program that does not ask for the feature level first gets a refusal too.
+        let request = evermint_proto::v1::CreateClientRequest {
+            name: "app".to_owned(),
+            backend: Some(evermint_proto::v1::Backend {
+                providers: vec!["llm".to_owned()],
+                ..Default::default()
+            }),
+            ..Default::default()
+        };
+        for replica in 0..2 {
+            let mut clients = ClientsClient::new(cluster.admin().on(replica));
+            let created = clients.create_client(request.clone()).await;
+            assert!(created.is_err(), "replica {replica}: {created:?}");
+        }
+    }
+
+    eventually("the backend is accepted", BOUND, async || {
+        let output = run(&cluster, &commands[0]);
+        output
+            .status
+            .success()
+            .then_some(())
+            .ok_or(format!("{output:?}"))
+    })
+    .await;
+    assert!(run(&cluster, &commands[1]).status.success());
 }
 
 fn assert_refused_by(cluster: &Cluster, n: usize, args: &[&str], words: &str) {

@@ -408,6 +408,42 @@ async fn a_token_that_could_not_be_replaced_yet_is_reported_again() {
 }
 
 #[tokio::test]
+async fn only_a_call_that_needs_the_key_ends_its_warning() {
+    let world = World::start(Config::default(), async |request: Request<Incoming>| {
+        let is_public = request.uri().path() == "/models";
+        let has_key = request.headers().contains_key("authorization");
+        response(if is_public || has_key { 200 } else { 401 }, &[], full(""))
+    })
+    .await;
+    let mut bundle = world.bundle(2);
+    bundle.refused_keys.push(v1::CredentialRef {
+        provider: "test".to_owned(),
+        key: "API_TOKEN".to_owned(),
+    });
+    world.serve(bundle).await;
+    let read = async |path| {
+        let request = world.request("GET", path).body(full("")).unwrap();
+        assert_eq!(world.send(Link::Http1, request).await.status(), 200);
+    };
+
+    read("/models").await;
+    read("/models").await;
+    let probed = async {
+        while world.tokens().len() < 3 {
+            tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+        }
+    };
+    evermint_mocks::within("the read without a key", probed).await;
+    tokio::time::sleep(std::time::Duration::from_millis(300)).await;
+    assert_eq!(world.gateway.reported(), []);
+    assert_eq!(world.tokens().len(), 3, "a public URL is probed once");
+
+    read("/account").await;
+    evermint_mocks::within("the report", world.gateway.until_reported()).await;
+    assert!(world.gateway.reported()[0].accepted);
+}
+
+#[tokio::test]
 #[ignore = "depends on timing: the token is young for only 2 s"]
 async fn a_token_that_may_be_too_young_is_sent_again_before_it_is_replaced() {
     let world = World::start(Config::default(), async |request: Request<Incoming>| {

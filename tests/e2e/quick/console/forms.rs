@@ -173,3 +173,28 @@ async fn the_first_narrowing_of_a_grant_warns() {
     let page = admin.submit(&page.target("Attach"), &terms).await;
     page.shows(200, "narrow the whole grant");
 }
+
+#[tokio::test]
+async fn a_backend_is_created_and_changed_without_becoming_a_reader() {
+    let replica = Replica::start().await;
+    let admin = replica.admin().await;
+    replica.provider("default", "crm").await;
+    replica.provider("default", "wiki").await;
+
+    let values = [("name", "app"), ("providers", "crm")];
+    admin
+        .submit("/client/new-backend", &values)
+        .await
+        .shows(200, "EVERMINT_CLIENT_SECRET");
+    let changed = admin
+        .submit("/client/edit?client=app", &[("add_credentials", "wiki")])
+        .await;
+    changed.shows(200, "reads no token");
+
+    let stored = replica.get("/v1/clients/app").await["client"].take();
+    assert_eq!(stored["backend"]["providers"], serde_json::json!(["wiki"]));
+    assert!(
+        stored["credentials"].as_array().is_none_or(Vec::is_empty),
+        "{stored}"
+    );
+}

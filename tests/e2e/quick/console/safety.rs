@@ -189,6 +189,11 @@ async fn each_page_and_form_needs_the_role_of_its_api_method() {
         ("/sandbox/detach?sandbox=box&provider=crm", &[], false),
         ("/sandbox/delete?sandbox=box", &[], false),
         ("/client/new", &[name[0], ("credentials", "crm")], false),
+        (
+            "/client/new-backend",
+            &[name[0], ("providers", "crm")],
+            false,
+        ),
         ("/client/edit?client=ci", &[("lifetime_ms", "1h")], false),
         ("/client/rotate?client=ci", &[], false),
         ("/client/delete?client=ci", &[], false),
