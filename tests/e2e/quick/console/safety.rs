@@ -173,7 +173,7 @@ async fn each_page_and_form_needs_the_role_of_its_api_method() {
 
     // The forms are those that the admin gets: only the API stands in the way.
     let name = [("name", "new")];
-    let forms: [(&str, Values, bool); 16] = [
+    let forms: [(&str, Values, bool); 17] = [
         (
             "/provider/new?type=openai",
             &[name[0], ("secret.OPENAI_API_KEY", "k")],

@@ -126,7 +126,7 @@ fn records_of_others(state: &State) -> BTreeMap<Key, Vec<u8>> {
     let is_of_others = |key: &Key| match key {
         Key::Sandbox(id) => ["theirs", "rivals"].contains(&state.sandboxes[id].name.as_str()),
         Key::Provider(id) => {
-            !state.providers[id].is_connection() || state.providers[id].name.as_str() == "mail"
+            state.providers[id].user().is_none() || state.providers[id].name.as_str() == "mail"
         }
         Key::Route(..)
         | Key::Profile(..)
