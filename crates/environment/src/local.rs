@@ -86,6 +86,7 @@ impl LocalAgent<'_> {
             Some(Source::Own(_) | Source::Nowhere) | None => GoogleDefaults::Own,
         };
         switches::warn(&variables, snapshot, google_defaults);
+        switches::warn_of_aws_region(&variables, snapshot, self.target);
         shadowed::warn(snapshot, self.target);
 
         let settings = ProgramSettings {

@@ -1,7 +1,10 @@
 //! Warns about the user's variables with which a tool ignores the sandbox's routes, and calls a
-//! cloud with the user's own login. They stay set, because that may be intended.
+//! cloud with the user's own login. They stay set, because that may be intended. Also warns about
+//! a region of the user that a provider replaces.
 
 use evermint_client::Snapshot;
+use evermint_core::suggest;
+use evermint_core::suggestion::Target;
 
 use crate::protocols::serves;
 use crate::variables::Variables;
@@ -62,6 +65,31 @@ pub(crate) fn warn(variables: &Variables, snapshot: &Snapshot, google: GoogleDef
 
     if has_route("google_") && is_on("GOOGLE_GENAI_USE_GCA") {
         bypassed("GOOGLE_GENAI_USE_GCA", "Gemini CLI", "Google");
+    }
+}
+
+/// Warns if a provider replaces the user's AWS region. The provider's has to win, because its
+/// endpoints can be limited to that region.
+pub(crate) fn warn_of_aws_region(variables: &Variables, snapshot: &Snapshot, target: &Target) {
+    let chosen = variables.inherited("AWS_REGION");
+    let chosen = chosen.or(variables.inherited("AWS_DEFAULT_REGION"));
+    let of_provider = snapshot.plain().iter().find(|v| v.key == "AWS_REGION");
+
+    if let Some((chosen, of_provider)) = chosen.zip(of_provider)
+        && chosen != of_provider.value
+    {
+        let provider = &of_provider.provider;
+        let remedy = suggest!(
+            "provider update {} --config AWS_REGION={}",
+            provider,
+            chosen
+        );
+        tracing::warn!(
+            "the program gets the AWS region {} of provider {provider}, and not your {chosen}; to \
+             change that, run {}",
+            of_provider.value,
+            target.aim(remedy)
+        );
     }
 }
 

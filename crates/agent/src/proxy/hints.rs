@@ -192,7 +192,8 @@ fn related(snapshot: &Snapshot, host: &str) -> Option<String> {
         .credentials()
         .find(|c| c.endpoints().iter().any(|e| is_related(&e.host, host)))?;
     Some(format!(
-        "{host} gets no token for the placeholder of {}: {}",
+        "{host} gets no token for the placeholder of {}: {}, unless this is a redirect to a signed \
+         download, which needs none",
         credential.key(),
         endpoints(credential)
     ))

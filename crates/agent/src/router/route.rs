@@ -240,7 +240,8 @@ fn unserved<'a>(call: &RoutableCall, routes: impl IntoIterator<Item = Route<'a>>
     };
     format!(
         "no route supports {what} for this call, and Evermint does not translate between \
-         protocols: {}; use an SDK for one of these protocols, or add a route with {}",
+         protocols: {}; use an SDK for one of these protocols, or the vendor's own, or add a route \
+         to a provider whose API has this one, with {}",
         offers.collect::<Vec<_>>().join("; "),
         suggest!("inference set NAME --provider PROVIDER --model MODEL")
     )

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use evermint_client::{Client, Credential, Report, Route, Token};
 use evermint_core::id::Generation;
+use evermint_core::suggest;
 use evermint_metrics::IntCounter;
 use http::Uri;
 use tokio::time::{Instant, timeout_at};
@@ -151,11 +152,13 @@ impl RejectedTokens {
 
         let until = self.until(deadline);
         while !token.is_replaced(client) {
-            let wake = if token.is_key {
-                until.min(Instant::now() + KEY_POLL_INTERVAL)
+            // A mint that fails for good brings no new bundle, so ask the cluster again.
+            let interval = if token.is_key {
+                KEY_POLL_INTERVAL
             } else {
-                until
+                REPORT_INTERVAL
             };
+            let wake = until.min(Instant::now() + interval);
             let keeps_waiting = match timeout_at(wake, changes.changed()).await {
                 Ok(changed) => changed.is_ok(),
                 Err(_) => wake < until && self.report(client, token, Some(until)).await,
@@ -186,7 +189,7 @@ impl RejectedTokens {
         if token.generation == 0 {
             return false;
         }
-        {
+        let was_stuck = {
             let mut reported = self.reported();
             let known = reported.get(&credential);
             let known = known.filter(|known| known.generation == token.generation);
@@ -204,14 +207,23 @@ impl RejectedTokens {
                     );
                 }
             }
+            let was_stuck = known.is_some_and(|known| !known.replacement_expected);
             reported.insert(credential.clone(), report);
-        }
+            was_stuck
+        };
 
         let generation = Generation(token.generation);
         let answer = client.report_refusal(&token.provider, &token.key, generation, &token.origin);
         match timeout_at(self.until(deadline), answer).await {
             Ok(Ok(Report::Due | Report::Superseded)) => {}
-            Ok(Ok(Report::NotYet { .. } | Report::Stuck)) => {
+            Ok(Ok(outcome @ (Report::NotYet { .. } | Report::Stuck))) => {
+                if matches!(outcome, Report::Stuck) && !token.is_key && !was_stuck {
+                    tracing::warn!(
+                        "the cluster cannot replace that token, which may need a new login; {} \
+                         shows the remedy",
+                        suggest!("explain {}", token.provider)
+                    );
+                }
                 report.replacement_expected = false;
                 self.reported().insert(credential, report);
             }

@@ -408,6 +408,20 @@ async fn a_token_that_could_not_be_replaced_yet_is_reported_again() {
 }
 
 #[tokio::test]
+async fn a_call_stops_waiting_when_its_mint_has_failed_for_good() {
+    let mut config = Config::default();
+    config.limits.rotation = std::time::Duration::from_secs(3_600);
+    let world = World::start(config, refusing).await;
+    let request = world.request("GET", "/").body(full("")).unwrap();
+    let failing = async {
+        world.gateway.until_reported().await;
+        world.gateway.answer_reports(Outcome::Stuck);
+    };
+    let (response, ()) = tokio::join!(world.send(Link::Http1, request), failing);
+    assert_eq!(response.status(), 401);
+}
+
+#[tokio::test]
 async fn only_a_call_that_needs_the_key_ends_its_warning() {
     let world = World::start(Config::default(), async |request: Request<Incoming>| {
         let is_public = request.uri().path() == "/models";

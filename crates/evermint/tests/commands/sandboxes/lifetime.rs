@@ -105,6 +105,23 @@ async fn inherited_credentials_of_an_attached_service_do_not_reach_the_program()
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_region_of_aws_is_not_replaced_silently() {
+    let place = Place::start().await;
+    place.run_ok(
+        "provider create aws --type aws-bedrock --credential AWS_BEARER_TOKEN_BEDROCK=a-key",
+    );
+    for (region, is_warned) in [("eu-west-2", true), ("us-east-1", false)] {
+        let mut run = place
+            .env
+            .command(&["agent", "run", "--provider", "aws", "--", "true"]);
+        let printed = run_with_input(run.env("AWS_DEFAULT_REGION", region), "");
+        let remedy = format!("provider update aws --config AWS_REGION={region}");
+        assert_eq!(printed.err.contains(&remedy), is_warned, "{printed:#?}");
+    }
+    place.env.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_interrupt_that_ends_the_command_ends_the_agent_in_the_same_way() {
     let place = Place::start().await;
     let script = [
