@@ -24,7 +24,8 @@ Examples:
   evermint serve --peers a:7444,b:7444,c:7444 --bootstrap-expect 3 --config evermint.toml
       One of three replicas; the same command on each host, for the first start and all later ones.
 
-SIGTERM or SIGINT stops it gracefully; a second signal stops it immediately.";
+SIGTERM or SIGINT stops it gracefully; a second signal stops it immediately. SIGHUP ends it
+too. A replaced TLS certificate needs no signal: the replica reads the new files by itself.";
 
 #[allow(missing_docs, reason = "clap would show it as help")]
 #[derive(clap::Args, Debug)]

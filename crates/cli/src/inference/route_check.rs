@@ -77,6 +77,8 @@ fn advice(status: u16, url: &str) -> &'static str {
         }
         429 | 500.. => "the route may be right: run the command again later",
         _ if !url.is_empty() => "check the model's name, --url and --protocol",
-        _ => "check the model's name, and the provider's region and project",
+        _ => {
+            "check the model's name, which on Azure is that of your deployment, and the provider's region and project"
+        }
     }
 }

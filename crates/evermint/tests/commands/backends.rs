@@ -66,7 +66,7 @@ async fn a_backend_is_created_changed_exported_and_applied() {
         "providers: [llm]",
         "providers: [llm], backend: {providers: [llm]}",
     ] {
-        assert_eq!(apply(reading).code, Some(1), "{reading}");
+        assert_eq!(apply(reading).code, Some(2), "{reading}");
         assert_eq!(stored()["credentials"], json!([]));
     }
 }

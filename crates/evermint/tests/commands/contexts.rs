@@ -489,3 +489,12 @@ async fn an_empty_workspace_does_not_override_the_context() {
         );
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn https_at_a_replica_without_tls_gets_a_hint() {
+    let env = TestEnv::start().await;
+    let url = env.url.replace("http:", "https:");
+    let refused = env.run(&["--gateway", &url, "provider", "list"]);
+    assert!(refused.err.contains("use http://"), "{refused:#?}");
+    env.stop().await;
+}

@@ -154,6 +154,9 @@ pub(super) fn no_gateway_error(failures: &[(&str, Status)]) -> anyhow::Error {
     let advice = if is_untrusted {
         "set --tls-ca to the gateways' CA certificate, and use a host name from the gateway's certificate; \
          if a public CA has signed it, the gateway's api.tls_cert needs the intermediate certificates too (fullchain.pem)"
+    } else if lines.iter().any(|line| line.contains("InvalidContentType")) {
+        // This is how rustls describes a response in plain text.
+        "the server at this address has no TLS: use http:// for a replica with --insecure-loopback, or check the port"
     } else if any_responded {
         &format!(
             "again in a moment: the cluster may be electing a leader; {} lists the replicas",
