@@ -1,10 +1,11 @@
 """The commands of docs/guides/agents: each agent finishes a prompt with a tool call, through a killed leader and a rotation."""
 
 import json
+import sys
 
 import pytest
 from mocks.world import world
-from sandbox import PROMPT
+from sandbox import HERE, PROMPT, PROVIDERS
 
 CLAUDE, GEMINI, GPT = "claude-sonnet-5-5", "gemini-3.8-flash", "gpt-6.2-sol"
 MCP_PROMPT = "Ask the MCP server for the receipt."
@@ -94,6 +95,30 @@ def test_gemini_cli_with_an_mcp_server(sandbox):
     configure_gemini(sandbox, "")
     configure_gemini(sandbox, "--provider mcp")
     sandbox.survives(*GEMINI_CLI, MCP_PROMPT)
+
+
+@pytest.mark.parametrize("agent", ["claude-code", "codex", "gemini-cli"])
+def test_a_stdio_server_of_an_agent_reaches_its_api(sandbox, agent):
+    # The server gets the name of its provider, and the mock of Codex's model expects this one.
+    sandbox.evermint(f"provider create mcp {PROVIDERS['github']}")
+    sandbox.evermint("sandbox attach agent-1 mcp")
+    server = f"--provider mcp -- {sys.executable} {HERE}/programs/stdio_server.py"
+
+    if agent == "claude-code":
+        sandbox.attach("anthropic")
+        sandbox.write("work/.mcp.json", sandbox.evermint(f"integrate claude-code {server}"))
+        output = sandbox.run("claude", "--print", MCP_PROMPT, "--allowedTools", "mcp__mcp", ENABLE_TOOL_SEARCH="false")
+    elif agent == "codex":
+        sandbox.attach("azure", GPT)
+        configure_codex(sandbox, f"--model {GPT}", server)
+        output = sandbox.run(*CODEX, "--dangerously-bypass-approvals-and-sandbox", MCP_PROMPT)
+    else:
+        sandbox.attach("google", GEMINI)
+        configure_gemini(sandbox, "")
+        configure_gemini(sandbox, server)
+        output = sandbox.run(*GEMINI_CLI, MCP_PROMPT)
+    assert world.receipt in output
+    assert "github" in {api for api, _ in world.used}
 
 
 def test_opencode_with_claude_on_vertex(sandbox):

@@ -8,12 +8,17 @@ import sys
 
 import mcp_spellings
 import pytest
+from cluster import wait_for
 from framework_programs import NODE, PROGRAMS
 from mcp_spellings import ALLOWED, DENIED
 from mocks.world import world
 from sandbox import HERE, PROVIDERS
 
 CLIENTS = {"python": [sys.executable, HERE / "programs/use_mcp_tools.py"], "typescript": [NODE / "bin/node", PROGRAMS / "mcp_tools.mjs"]}
+WAITING_CLIENTS = {
+    "python": [sys.executable, HERE / "programs/await_mcp_login.py"],
+    "typescript": [NODE / "bin/node", PROGRAMS / "await_mcp_login.mjs"],
+}
 STDIO_SERVERS = {"python": [sys.executable, HERE / "programs/stdio_server.py"], "node": [NODE / "bin/node", PROGRAMS / "stdio_server.mjs"]}
 SEED, SPELLINGS = int(os.environ.get("SEED", "1")), int(os.environ.get("SPELLINGS", "2000"))
 
@@ -36,6 +41,30 @@ def test_an_allowed_tool_survives_a_failover_and_a_denied_one_never_arrives(sand
     assert world.tools == [ALLOWED, ALLOWED]
     assert len(sandbox.cluster.processes) == 2, "the leader was killed"
     assert len({token for _, token in world.used}) == 2
+
+
+@pytest.mark.parametrize("sdk", WAITING_CLIENTS)
+def test_an_unconnected_user_gets_the_link_and_continues_after_the_login(sandbox, sdk):
+    link = "https://app.example/connect"
+    sandbox.evermint(f"""connector create notes --type mcp --config host=notes.example.com --config client_id=app --connect-url {link}
+        --config resource=https://notes.example.com/mcp --token-url https://login.example.com/token
+        --authorization-endpoint https://login.example.com/authorize""")
+    sandbox.evermint("sandbox delete agent-1")
+    sandbox.evermint("sandbox create agent-1 --provider notes --user ann")
+
+    with subprocess.Popen(**sandbox.agent_run(*WAITING_CLIENTS[sdk]), stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as program:
+
+        def call():
+            print(ALLOWED, file=program.stdin, flush=True)
+            return program.stdout.readline().strip()
+
+        assert link in call()
+        assert world.tools == []
+
+        sandbox.write("grants", json.dumps({"user": "ann", "refresh_token": f"grant-{sdk}"}))
+        sandbox.evermint(f"connector import notes {sandbox.home}/grants")
+        wait_for("the agent knows the login", lambda: link not in call())
+        assert call() == world.receipt
 
 
 @pytest.mark.parametrize("rules", [f"--deny-tool {DENIED}", f"--allow-tool {ALLOWED}"])

@@ -12,7 +12,7 @@ async def main():
     [settings] = json.loads(sys.argv[1])["mcpServers"].values()
     settings["env"] = {name: os.path.expandvars(value) for name, value in settings["env"].items()}
     async with Client(stdio_client(StdioServerParameters(**settings))) as client:
-        print((await client.call_tool("describe")).content[0].text)
+        print((await client.call_tool("read_receipt")).content[0].text)
 
 
 asyncio.run(main())

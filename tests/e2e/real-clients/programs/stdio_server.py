@@ -9,7 +9,7 @@ server = MCPServer("github")
 
 
 @server.tool()
-def describe() -> str:
+def read_receipt() -> str:
     """Returns the repository's description."""
     headers = {"Authorization": f"Bearer {os.environ['GITHUB_TOKEN']}"}
     return httpx2.get("https://api.github.com/repos/acme/app", headers=headers).json()["description"]
