@@ -106,15 +106,17 @@ fn has_amendment(credential: &Credential, change_at: Position) -> bool {
         .any(|amendment| amendment.asked == change_at)
 }
 
-/// The outcome of a new grant, or of any change that is no pending amendment. `None` while it is
-/// open.
+/// The outcome of a new grant, or of any change that is no pending amendment. `None` means to keep
+/// waiting, and `Pending` to stop waiting without a result.
 fn trial_outcome(credential: &Credential, change_at: Position) -> Option<TestOutcome> {
-    if credential.pending_change().is_some() && credential.amendments().is_empty() {
+    let is_trial_open = credential.pending_change().is_some() && credential.amendments().is_empty();
+    if is_trial_open {
         return None;
     }
 
-    // The plan's other commands can also wait for a mint that tests nothing. They apply with the
-    // next mint that succeeds, however many fail before it, so a failure leaves them pending.
+    // Edits can wait for a mint even if nothing is on trial. For example, a new base URL waits for
+    // the first key of a new command. They apply with the next mint that succeeds, however many
+    // fail before it, so a failure leaves them pending.
     if credential.untested_edits().is_some() {
         let has_failed = credential.refresh.iter().any(|r| r.failures > 0);
         return (has_failed && credential.ticket().is_none()).then_some(TestOutcome::Pending);
@@ -124,6 +126,8 @@ fn trial_outcome(credential: &Credential, change_at: Position) -> Option<TestOut
         .refresh
         .as_ref()
         .and_then(|refresh| refresh.rejected());
+
+    // A later trial replaces this one, so its rejection also means that this one was not applied.
     Some(match rejected {
         Some(rejected) if rejected.asked >= change_at => {
             TestOutcome::Rejected(rejected.cause.clone())
@@ -159,12 +163,15 @@ fn amendment_outcome(
     })
 }
 
-/// Whether no result can be expected soon: the canary is stopped, or a connector's issuer is down.
+/// Whether no result can be expected soon: there is no canary, a restore has stopped it, or a
+/// connector's issuer is down.
 fn is_stalled(state: &State, client_source: &Credential) -> bool {
     let Some(canary) = state.canary_of(&client_source.id) else {
         return true;
     };
 
+    // After a refusal, the next mint follows immediately and decides the test. Without one, the
+    // canary's failures mean that the issuer gives no clear response.
     let was_tried = state
         .pending_of(&client_source.id)
         .is_some_and(|pending| pending.turn.has_started() && pending.refusal.is_none());

@@ -48,6 +48,8 @@ impl Operations {
         if let Some(grant) = change.credentials.get_mut(REFRESH_TOKEN) {
             grant.expires_at = login_end(days, self.replica.date());
         }
+
+        // In a login, `refresh_token` may hold the authorization code, which the probe exchanges.
         let probe = if change.mode == Mode::Login {
             Probe::First
         } else {
@@ -123,29 +125,34 @@ impl Operations {
         }
 
         let (subject, mut change) = decode(request)?;
-        let login = self.plan(call, &subject, &change)?;
-        if (!login.is_new).then_some(login.provider.id) != *id {
+        let planned = self.plan(call, &subject, &change)?;
+        if (!planned.is_new).then_some(planned.provider.id) != *id {
             let message =
                 "the provider was created or deleted since the link was made; log in again";
             return Err(error::new(Reason::LinkInvalid, message));
         }
 
-        let refresh = login.login_refresh()?;
+        let refresh = planned.login_refresh()?;
         pending.check_client(Some(&refresh.plan.config))?;
         let code = PlainValue {
             secret: SecretSource::Given(Secret::from(pending.code.as_str())),
             expires_at: pending.ends_at(self.replica.date()),
         };
+
+        // The code is stored in place of a refresh token, and the first mint exchanges it, so there
+        // is no probe. `deferred` tells that mint which settings to read from the response. Its
+        // `known` ones have already come with the link or the redirect.
         change.credentials.insert(REFRESH_TOKEN.to_owned(), code);
-        (change.mode, change.deferred) = (Mode::Login, Some(pending.deferred.clone()));
+        change.mode = Mode::Login;
+        change.deferred = Some(pending.deferred.clone());
 
         // The code was checked against the token endpoint of this version, so refuse the change if
         // the provider has another version by then. No stored provider has version 0. Only the
         // values from the issuer's redirect may still select another endpoint.
-        change.expected_version = Some(if login.is_new {
+        change.expected_version = Some(if planned.is_new {
             0
         } else {
-            login.provider.version
+            planned.provider.version
         });
         change.config.extend(pending.deferred.values.known.clone());
         let written = Box::pin(self.change(
@@ -156,12 +163,12 @@ impl Operations {
         ))
         .await?;
 
-        let is_pending = self.await_login(&refresh.id, written.position).await;
-        if is_pending.is_err() && login.is_new {
+        let outcome = self.await_login(&refresh.id, written.position).await;
+        if outcome.is_err() && planned.is_new {
             // A failed local login leaves no provider behind, so delete the one that this login has
             // created. It stays if its refresh has been replaced since, or if something uses it,
-            // which makes the deletion fail.
-            let id = login.provider.id;
+            // which makes the deletion fail. A refresh's epoch is the position that configured it.
+            let id = planned.provider.id;
             let has_this_login = self
                 .state()
                 .credentials
@@ -177,7 +184,7 @@ impl Operations {
 
         let state = self.state();
         Ok(Written {
-            result: (written.result, is_pending?),
+            result: (written.result, outcome?),
             position: state.meta.position,
             state,
         })

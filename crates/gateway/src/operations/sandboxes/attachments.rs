@@ -26,7 +26,7 @@ use tokio::time::Instant;
 
 use super::Attachment as Pair;
 use super::rule_warnings::rule_warnings;
-use crate::auth::caller::Call;
+use crate::auth::caller::{Call, Permit};
 use crate::auth::roles::Role;
 use crate::error::{self, Error};
 use crate::operations::{Operations, Written};
@@ -71,7 +71,8 @@ impl Operations {
     ) -> Result<Written<Attached>, Error> {
         let workspace = &pair.workspace;
         call.require_backend_or(Role::Editor, workspace)?;
-        // The checks compare with the current terms and refresh.
+
+        // Catch up with the leader, because the checks compare with the current terms and refresh.
         let state = self.replica.read(true).await?;
         let (permit, sandbox) = self
             .editable_sandbox(call, workspace, &pair.sandbox)
@@ -122,41 +123,16 @@ impl Operations {
         // mint. `sandbox` is still the version from before the change.
         let until = Instant::now() + wait.min(WAIT_MAX);
         let refusal = self.refused_narrowing(sandbox.id, provider.id, until).await;
+        let is_changed = written.result;
         if let Some(cause) = refusal
-            && written.result
+            && is_changed
             && !wait.is_zero()
         {
-            let id = provider.id;
+            let version = written.state.sandboxes.get(&sandbox.id).map(|s| s.version);
+            let outcome = self
+                .roll_back_attachment(&permit, &sandbox, provider.id, version)
+                .await;
             let name = &provider.name;
-            let expected_version = written.state.sandboxes.get(&sandbox.id).map(|s| s.version);
-            let (rollback, outcome) = if sandbox.providers.contains(&id) {
-                let former = SetAttachment {
-                    sandbox: sandbox.id,
-                    provider: id,
-                    attachment: sandbox.attachment(id),
-                    expected_version,
-                };
-                (
-                    Command::SetAttachment(Box::new(former)),
-                    "stays attached with its previous settings",
-                )
-            } else {
-                (
-                    Command::DetachProvider(DetachProvider {
-                        sandbox: sandbox.id,
-                        provider: id,
-                        expected_version,
-                    }),
-                    "is not attached",
-                )
-            };
-            let was_unrestricted =
-                sandbox.providers.contains(&id) && sandbox.attachment(id).narrowed.is_none();
-            let outcome = if !was_unrestricted && self.propose(&permit, rollback).await.is_ok() {
-                outcome
-            } else {
-                "is attached without a token"
-            };
             let message = format!(
                 "the issuer did not narrow the token, so provider {name} {outcome}: {cause}"
             );
@@ -172,6 +148,46 @@ impl Operations {
             warnings,
             is_new: !sandbox.providers.contains(&provider.id),
         }))
+    }
+
+    /// Returns the attachment of `provider` to its state in `before`, unless the sandbox no longer
+    /// has `expected_version`. Returns the words that describe the result in an error.
+    async fn roll_back_attachment(
+        &self,
+        permit: &Permit,
+        before: &Sandbox,
+        provider: ProviderId,
+        expected_version: Option<u64>,
+    ) -> &'static str {
+        const UNCHANGED: &str = "is attached without a token";
+
+        // The caller wanted to restrict the sandbox, so it does not get the whole token back.
+        let was_attached = before.providers.contains(&provider);
+        if was_attached && before.attachment(provider).narrowed.is_none() {
+            return UNCHANGED;
+        }
+
+        let (rollback, outcome) = if was_attached {
+            let former = SetAttachment {
+                sandbox: before.id,
+                provider,
+                attachment: before.attachment(provider),
+                expected_version,
+            };
+            let command = Command::SetAttachment(Box::new(former));
+            (command, "stays attached with its previous settings")
+        } else {
+            let detach = DetachProvider {
+                sandbox: before.id,
+                provider,
+                expected_version,
+            };
+            (Command::DetachProvider(detach), "is not attached")
+        };
+        match self.propose(permit, rollback).await {
+            Ok(_) => outcome,
+            Err(_) => UNCHANGED,
+        }
     }
 
     /// Waits for the first mint of an attachment's narrowed token. Returns the cause if the issuer
