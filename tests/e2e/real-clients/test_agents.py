@@ -111,7 +111,9 @@ def test_a_stdio_server_of_an_agent_reaches_its_api(sandbox, agent):
     elif agent == "codex":
         sandbox.attach("azure", GPT)
         configure_codex(sandbox, f"--model {GPT}", server)
-        output = sandbox.run(*CODEX, "--dangerously-bypass-approvals-and-sandbox", MCP_PROMPT)
+        # Codex does not otherwise wait for a server that starts slowly.
+        waiting = ["--config", "mcp_servers.mcp.required=true"]
+        output = sandbox.run(*CODEX, *waiting, "--dangerously-bypass-approvals-and-sandbox", MCP_PROMPT)
     else:
         sandbox.attach("google", GEMINI)
         configure_gemini(sandbox, "")

@@ -1,6 +1,7 @@
 """The guide about API keys, with real `pass` and Vault."""
 
 import json
+import re
 import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -207,7 +208,7 @@ def test_a_thousand_sandboxes_cause_one_run_and_one_event_per_key(team, cluster)
 def test_a_command_that_prompts_at_the_terminal_fails_immediately(laptop):
     laptop.run("printf '#!/bin/sh\\nread -r answer </dev/tty\\n' > ~/prompting; chmod +x ~/prompting")
     create = "evermint provider create prompted --type openai --from-command ~/prompting"
-    printed = laptop.attempt(f"timeout 20 script --quiet --return --command '{create}' /dev/null </dev/zero")
+    printed = laptop.attempt(f"timeout 20 script --quiet --return --command '{create}' /dev/null")
     assert printed.returncode == 1, printed
     assert "asks for input at the terminal" in printed.stdout
 
@@ -219,7 +220,7 @@ def test_a_failure_shows_the_command_and_the_error_of_a_pipe(laptop):
 
     laptop.run(f"echo made-up > ~/piped-key; {create} 'cat ~/piped-key'; rm ~/piped-key")
     failed = laptop.attempt("evermint provider rotate piped --wait")
-    assert "piped-key` yourself" in failed.stdout + failed.stderr
+    assert re.search(r"run `\S*/cat \S+` yourself", failed.stdout + failed.stderr)
     assert "replica's machine" not in failed.stdout + failed.stderr
 
 
