@@ -173,7 +173,10 @@ impl Revoker {
         self.stage != RevokerStage::Waiting
     }
 
-    /// Processes an event. Starts a new attempt only if `may_start` is set.
+    /// Processes an event, and returns the actions for the caller to run. Starts a new attempt only
+    /// if `may_start` is set.
+    ///
+    /// An attempt has three steps: claim it in the log, send the request, and commit the result.
     pub fn step(
         &mut self,
         event: RevokerEvent,
@@ -189,6 +192,7 @@ impl Revoker {
 
         let stage = std::mem::replace(&mut self.stage, RevokerStage::Waiting);
         self.stage = match (stage, event) {
+            // Claim the attempt.
             (RevokerStage::Claiming(current), RevokerEvent::Proposed(Ok(answer))) => {
                 self.min_position = self.min_position.max(answer.position);
                 match answer.outcome {
@@ -208,6 +212,8 @@ impl Revoker {
                 RevokerStage::Claiming(current),
                 RevokerEvent::Proposed(Err(ProposeError::Unknown(_))),
             ) => self.back_off(mono, RevokerStage::ClaimUnknown(current)),
+            // The claim may have been committed without an answer. Watch the state for it until the
+            // deadline.
             (RevokerStage::ClaimUnknown(current), RevokerEvent::Changed | RevokerEvent::Woken) => {
                 let claim = facts.work().and_then(|w| w.claim.as_ref());
                 let is_mine = claim.is_some_and(|c| c.session == self.me.session);
@@ -219,6 +225,7 @@ impl Revoker {
                     RevokerStage::ClaimUnknown(current)
                 }
             }
+            // The request has ended, so commit its result.
             (RevokerStage::Revoking(current), RevokerEvent::Revoked(result)) => {
                 self.failures = 0;
                 let end = Command::SettleRevocation(SettleRevocation {
@@ -235,6 +242,7 @@ impl Revoker {
             (RevokerStage::Settling(tries, end), RevokerEvent::Proposed(Err(_))) => {
                 self.back_off(mono, RevokerStage::Unsettled(tries, end))
             }
+            // Propose the result again, unless an up-to-date state shows that the attempt is over.
             (RevokerStage::Unsettled(tries, end), RevokerEvent::Changed | RevokerEvent::Woken) => {
                 if facts.position >= self.min_position && !facts.is_current(tries) {
                     RevokerStage::Waiting

@@ -188,7 +188,8 @@ impl Tx<'_> {
                 Some(at) => put.swap_remove(at),
                 None => self.credential(&credential_id)?,
             };
-            if is_managed(&credential, true) {
+            let sets = true;
+            if is_managed(&credential, sets) {
                 return Err(Refusal::RefreshManaged(key.clone()));
             }
             if let Some(value) = &mut credential.value {
@@ -204,7 +205,8 @@ impl Tx<'_> {
         let unchanged = unchanged.filter(|c| !replaced.contains(&c.id.key));
         let names = unique_variables(unchanged.chain(&put))?;
 
-        // The command must not name a variable that another credential supplies.
+        // The command must not name a variable that another credential supplies, such as the
+        // session token that an AWS refresh has as an additional output.
         if let Some((key, credential)) = credentials.keys().find_map(|k| {
             let source = names.get(k).filter(|supplier| *supplier != k)?;
             Some((k.clone(), source.clone()))
@@ -248,8 +250,9 @@ impl Tx<'_> {
         provider.servers = provider.servers.changed(command.servers.clone());
         provider.touched = self.stamp.position;
 
-        // An earlier `SetServers` may be waiting in a credential for its next mint, and must not
-        // undo this one then, so it loses the same keys. The exception is the key of that
+        // The edits of an earlier change can *wait*: they are stored in a credential, and applied
+        // when its next mint succeeds. A waiting `SetServers` must not undo this command then, so
+        // the keys that this command sets are removed from it. The exception is the key of that
         // credential itself, whose waiting server belongs to the value that the mint will bring.
         let own_credentials = self.state.credentials_of(&provider);
         for credential in Vec::from_iter(own_credentials.filter(|c| c.waiting().is_some()).cloned())
@@ -423,8 +426,9 @@ impl Tx<'_> {
         }
     }
 
-    /// Refuses a new key that another provider of the same sandbox already has: a variable has only
-    /// one value.
+    /// Refuses a new key if its variable is taken in a sandbox that uses the provider: a variable
+    /// has only one value. An attachment can rename variables, so the key can collide with another
+    /// key of the same provider, as well as with one of another provider.
     pub(super) fn check_collision(
         &self,
         provider: &Provider,

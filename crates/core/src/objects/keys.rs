@@ -142,8 +142,10 @@ pub fn newest(state: &State) -> Option<(DataKeyId, &WrappedKey)> {
 
 /// Returns all sealed values of the state.
 ///
-/// All types on the way to a sealed value are destructured by name, so a new field does not compile
-/// before somebody has decided here whether it contains one.
+/// `State` and the larger types below it, such as `Credential` and `Refresh`, are destructured by
+/// name, so a new field in them does not compile before somebody has decided here whether it
+/// contains a sealed value. Other types, such as an amendment or a key of the issuer, are only read
+/// by field: a new sealed field in those has to be added here without the compiler's help.
 pub fn sealed(state: &State) -> impl Iterator<Item = (Place, &Sealed)> {
     let State {
         credentials,

@@ -101,7 +101,8 @@ pub trait MintDeadline: Send + Sync {
     fn admission(&self) -> Option<Admission> {
         None
     }
-    /// The credential whose mint this is; `None` for a request that needs no ticket.
+    /// The workspace and the OAuth app of the mint, as in `DueMint::requester`; `None` for a
+    /// request that needs no ticket.
     fn requester(&self) -> Option<&Requester> {
         None
     }

@@ -242,6 +242,9 @@ impl Profile {
     }
 
     /// Completes a request with the specification `spec`, for a provider with these settings.
+    ///
+    /// The result has the defaults and the endpoints filled in. Problems do not end the work: they
+    /// are collected in its `errors`, so that the operator sees all of them at once.
     pub fn plan(
         &self,
         spec: &RefreshSpec,
@@ -275,7 +278,7 @@ impl Profile {
                 material.contains_key(&known.name) || request.secrets.contains_key(&known.name);
             let default = known.default.as_deref();
             let default = default.or_else(|| self.setting_for(known)?.value(settings));
-            if let (false, Some(default)) = (is_given, default) {
+            if !is_given && let Some(default) = default {
                 material.insert(known.name.clone(), default.to_owned());
             } else if known.required && !is_given && !is_waived(&known.name) {
                 let about = match known.description.as_str() {
@@ -326,6 +329,7 @@ impl Profile {
             String::new()
         });
 
+        // The revocation endpoint is the profile's, unless the operator gives another one.
         let mut has_own_revocation = false;
         let revoke_url = match (spec.revoke_url.as_str(), request.revoke_url.as_str()) {
             ("", given) => given.to_owned(),
@@ -354,6 +358,7 @@ impl Profile {
         let login = LoginSpec {
             authorization_endpoint: page(&spec.authorization_endpoint),
             device_authorization_endpoint: page(&spec.device_authorization_endpoint),
+            // The request's scopes, or else the profile's for logins, or else its general ones.
             scopes: match (request.scopes.as_slice(), &spec.authorization_scopes) {
                 ([], for_login) if for_login.is_empty() => spec.scopes.clone(),
                 ([], for_login) => for_login.clone(),
@@ -402,6 +407,7 @@ impl Profile {
             errors,
             config: RefreshConfig {
                 revoke_url,
+                // The profile's rules describe only its own endpoint.
                 revocation: if has_own_revocation {
                     Default::default()
                 } else {

@@ -336,6 +336,7 @@ impl Profile {
                         && api_path.rsplit('/').next() == given_path.rsplit('/').next()))
         };
 
+        // Whether the given path is only the beginning of the API's: `/anthropic`, or none at all.
         let is_prefix = own
             .strip_prefix(given_path)
             .is_some_and(|rest| rest.starts_with('/'));
@@ -378,6 +379,8 @@ impl Profile {
                 .zip(&given_path)
                 .position(|(a, b)| *a == name && a == b)
         };
+        // The number of segments that come from the given path. Without `locations`, that is only
+        // the empty one before the first slash.
         let kept =
             index_of("locations").map_or(1, |at| (at + 2).min(given_path.len()).min(own.len()));
         let completed = origin.to_owned() + &[&given_path[..kept], &own[kept..]].concat().join("/");

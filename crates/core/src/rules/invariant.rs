@@ -102,6 +102,8 @@ pub fn check_refusal(
         return Ok(());
     }
 
+    // Build the state that the refusal should leave: the old one, plus the bookkeeping that every
+    // command does. That includes forgetting the clock changes that have become final.
     let mut expected = before.clone();
     expected.meta.position = after.meta.position;
     expected.meta.clock = after.meta.clock;
@@ -112,10 +114,13 @@ pub fn check_refusal(
     expected.answers = after.answers.clone();
     expected.answer_order = after.answer_order.clone();
 
-    // A retried proposal only gets its stored answer, and forgets no change of the clock.
+    // A retried proposal only gets its stored answer and skips `forget_confirmed`, so an unchanged
+    // list of clock changes is correct too.
     if after.meta.clock_changes == before.meta.clock_changes {
         expected.meta.clock_changes = before.meta.clock_changes.clone();
     }
+
+    // The second exception above: the result of the mint goes to a revocation.
     if is_awaited_by_revocation(before, command) {
         expected.revocations = after.revocations.clone();
     }
@@ -257,6 +262,7 @@ fn revocations_are_bounded(state: &State) -> Result<(), Violation> {
         }
     }
 
+    // Failed and kept revocations are limited separately, each to `UNREVOKED_MAX`.
     if ended > ENDED_MAX + 2 * UNREVOKED_MAX {
         violated(promise, format!("{ended} are remembered"))
     } else {
@@ -302,7 +308,9 @@ fn g1_the_ticket_is_the_newest_attempt(credential: &Credential) -> Result<(), Vi
         Phase::InDoubt(doubt) => &doubt.ticket,
     };
 
-    // The tickets of a trial do not end the doubt of the working grant.
+    // One exception: a trial of a new grant takes newer tickets while the working grant is in
+    // doubt, and that doubt returns afterwards with its older attempt. The trial is gone by then,
+    // so this accepts an older doubt of any refresh that has ever been changed.
     let was_changed = credential.refresh.iter().any(|r| r.changes.is_some());
     let is_resumed =
         was_changed && credential.ticket().is_none() && ticket.attempt < credential.attempt;
@@ -406,11 +414,11 @@ fn g17_narrowed_users_get_derived_credentials(state: &State) -> Result<(), Viola
         let has_material = child.refresh.iter().any(|r| !r.material.is_empty());
         let is_orphan =
             derived::parent(state, &child.id).is_none() && !derived::is_used(state, &child.id);
-        if has_material
-            || child.narrowing().is_none()
-            || is_orphan
-            || child.is_unused() == derived::is_needed(state, &child.id)
-        {
+
+        // The stored flag `is_unused` has to be set exactly if no client or running sandbox needs
+        // the credential.
+        let has_wrong_flag = child.is_unused() == derived::is_needed(state, &child.id);
+        if has_material || child.narrowing().is_none() || is_orphan || has_wrong_flag {
             return violated(
                 promise,
                 format!("{} is not a derived credential in use", child.id),
@@ -441,7 +449,10 @@ fn connections_belong_to_connectors(state: &State) -> Result<(), Violation> {
     for provider in state.providers.values().filter(|p| !p.is_plain()) {
         let credential = state.sole_credential(provider);
         let holds = credential.is_some_and(|credential| match &provider.connection {
+            // A connector. Its credential is the template, which has never had a ticket.
             None => credential.is_template() && credential.attempt.0 == 0,
+            // A connection. Its credential names the same connector, whose template exists, and the
+            // index of connections leads from its user back to it.
             Some(connection) => {
                 credential.connector() == Some(connection.connector)
                     && state.template_of(credential).is_some()
@@ -460,6 +471,9 @@ fn g13_a_trial_replaces_a_grant_only_by_a_mint(
     was: &Credential,
     is: &Credential,
 ) -> Result<(), Violation> {
+    // Each configured refresh has its own epoch. So the trial was adopted if the credential's
+    // refresh now has the epoch that the trial's had. That takes a mint under the trial's ticket
+    // (`is_on_trial`), which increases the generation.
     let both = was.trial().zip(is.refresh.as_ref());
     let is_adopted = both.is_some_and(|(trial, refresh)| trial.refresh.epoch == refresh.epoch);
     if is_adopted && !(was.is_on_trial() && is.generation > was.generation) {
@@ -476,9 +490,11 @@ fn revocations_are_claimed(was: &Revocation, is: &Revocation) -> Result<(), Viol
         (None, _) => was == is,
         (Some(_), None) => true,
         (Some(was), Some(is)) => match (&was.claim, &is.claim) {
-            // The count stays the same unless a new claim is made, which increases it by one.
+            // With the same count, a claim may stay or end, but none may appear.
             (_, None) | (Some(_), Some(_)) if is.tries == was.tries => true,
+            // A new claim, which may replace an earlier one, counts as one more try.
             (_, Some(_)) => is.tries == was.tries + 1,
+            // The count has changed without a claim.
             (_, None) => false,
         },
     };
@@ -489,7 +505,8 @@ fn revocations_are_claimed(was: &Revocation, is: &Revocation) -> Result<(), Viol
     }
 }
 
-/// Whether two values are equal, except for sealing with a newer data key.
+/// Whether two values have the same outputs; their other fields are not compared. An output that is
+/// sealed with a newer data key counts as the same, because its plaintext cannot be compared.
 fn is_same_value(was: Option<&Value>, is: Option<&Value>) -> bool {
     match (was, is) {
         (None, None) => true,
@@ -502,7 +519,8 @@ fn is_same_value(was: Option<&Value>, is: Option<&Value>) -> bool {
     }
 }
 
-/// All fields of a value except for the sealed outputs, which a key rotation changes.
+/// The fields of a value that must not change within a generation of a bundle. Of the outputs,
+/// these are only the names, because a key rotation seals them again.
 fn without_secrets(value: &Value) -> impl PartialEq + use<> {
     let Value {
         outputs,
@@ -547,7 +565,8 @@ fn g10_the_audit_trail_is_one_chain(before: &State, after: &State) -> Result<(),
         }
     }
 
-    // Both chains share one sequence of numbers, which has no gaps.
+    // Both chains share one sequence of numbers, and the records that this step adds skip none. The
+    // trail as a whole can have gaps, because a restore jumps ahead on purpose.
     let newest = |state: &State| {
         let meta = &state.meta;
         meta.audit_head.number.max(meta.routine_head.number)

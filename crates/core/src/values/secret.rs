@@ -1,7 +1,8 @@
 //! Secrets in plaintext and sealed.
 //!
 //! [`Secret`] contains plaintext. It has no `Display` and no `Serialize`, and its `Debug` output is
-//! empty. [`Sealed`] is encrypted; only sealed values are stored and sent to other replicas.
+//! only `Secret(…)`. [`Sealed`] is encrypted; only sealed values are stored and sent to other
+//! replicas.
 
 use std::fmt;
 

@@ -76,6 +76,7 @@ impl WebClient {
             "token_endpoint_auth_method": if needs_secret { issuer.secret_method() } else { NONE },
         });
 
+        // Adapt the defaults above to the kind of login.
         match redirect_uri {
             Some(uri) => client["redirect_uris"] = json!([uri.to_string()]),
             None => {
@@ -126,11 +127,12 @@ impl WebClient {
                 endpoint: endpoint.to_owned(),
             })?;
 
-        let method = &mut registered.token_endpoint_auth_method;
         let secret = registered.client_secret.take();
-        // The MCP SDKs give a secret to a client of the method `none`, and then require it in the
-        // body.
         registered.client_secret = secret.filter(|secret| !secret.is_empty());
+
+        // Decide how a secret is sent, if there is one. The MCP SDKs give a secret to a client of
+        // the method `none`, and then require it in the body.
+        let method = &mut registered.token_endpoint_auth_method;
         if method == NONE {
             *method = POST.to_owned();
         } else if method != POST && method != BASIC {

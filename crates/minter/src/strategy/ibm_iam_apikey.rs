@@ -1,6 +1,7 @@
 //! `ibm-iam-apikey`: exchanges an API key of IBM Cloud for an access token
 //! ([documentation](https://cloud.ibm.com/docs/account?topic=account-iamtoken_from_apikey)). Its
-//! errors do not follow OAuth; see `classify`.
+//! errors do not follow OAuth, and have codes such as `BXNIM0415E`. `failure/classify` reads them,
+//! and `failure/remedy.rs` has the advice for each known code.
 
 use async_trait::async_trait;
 use evermint_core::identity::Identity;

@@ -358,6 +358,8 @@ impl Owner {
             (OwnerStage::Requesting(flight), Event::Proposed(Err(ProposeError::Unknown(_)))) => {
                 self.back_off(mono, flight.ticket, OwnerStage::GrantUnknown(flight))
             }
+            // The request may have been committed without an answer. Continue if the state shows
+            // the ticket, and otherwise repeat the request until it is too late.
             (OwnerStage::GrantUnknown(flight), Event::Changed | Event::Woken) => {
                 if facts.is_current(flight.ticket) {
                     self.min_position = self.min_position.max(facts.position);
@@ -436,6 +438,8 @@ impl Owner {
                 }
                 self.back_off(mono, ticket, OwnerStage::Unsettled(ticket, end))
             }
+            // Propose the outcome again, unless an up-to-date state shows that the ticket is
+            // closed.
             (OwnerStage::Unsettled(ticket, end), Event::Changed | Event::Woken) => {
                 if self.is_caught_up(facts) && !facts.is_open(ticket) {
                     OwnerStage::Waiting

@@ -76,7 +76,8 @@ impl Tx<'_> {
         // instead of after the test.
         if update.resume {
             self.audit_change("resume-connector", &name);
-            self.reschedule_connections(update, false);
+            let is_keep_alive_sooner = false;
+            self.reschedule_connections(update, is_keep_alive_sooner);
         }
         self.wake_canary(&template_id);
         self.replace_lost_canaries(&template_id);
@@ -92,9 +93,10 @@ impl Tx<'_> {
             return;
         }
 
+        let from_first_user = "";
         let canaries: Vec<_> = self
             .state
-            .connections_of(template_id.provider, "")
+            .connections_of(template_id.provider, from_first_user)
             .filter_map(|connection| self.state.sole_credential(connection))
             .filter(|credential| self.can_test(credential))
             .map(|credential| credential.id.provider)
@@ -137,6 +139,8 @@ impl Tx<'_> {
 
         // Evermint has registered a new client itself, because the issuer no longer knows the old
         // one. This is the only case in which the client id may change while there are connections.
+        // `write_connector` refuses a client that differs from the stored one, so store the new one
+        // first: it then finds no difference.
         if command.rollout == Rollout::Registered
             && let Some(new) = &update.template
             && new.config.token_url == refresh.config.token_url

@@ -43,8 +43,9 @@ impl Tx<'_> {
 
         settle(&mut credential, ticket.id, TicketEnd::Failed);
 
-        // If this run of a key's command was to replace a key that an API refuses, warn about that
-        // key.
+        // An API may have refused the current key, so that its command was run to get another one.
+        // That run has now failed, so operators get the warning about the refused key. Does nothing
+        // for any other mint.
         credential.confirm_refusal(self.stamp);
         if is_repeated {
             refresh.unrecorded += 1;
@@ -59,10 +60,16 @@ impl Tx<'_> {
     }
 
     /// Sets the time of the retry, and the health that operators see until then.
+    ///
+    /// Up to four steps write `refresh.due_at`, and the last one that applies decides: the ordinary
+    /// retry, the grace period after a lost mint, the backoff after a refusal, and the pause of a
+    /// key's command.
     fn record_failure(&self, credential: &Credential, refresh: &mut Refresh, failure: &Failure) {
+        // The ordinary retry, which stands unless a step below changes it.
         refresh.due_at = self.retry_at(&self.settings(), credential, refresh, failure);
 
-        // After a lost mint, the retry has to respect the issuer's grace period.
+        // After a lost mint, move the retry into the issuer's grace period. If that is over, put it
+        // off until the current token has to be replaced.
         self.keep_to_grace(credential, refresh);
 
         // An operator's request to rotate keeps its reason.
@@ -74,11 +81,14 @@ impl Tx<'_> {
         health.kind = self.storable(failure.kind);
         let former_health = std::mem::replace(&mut refresh.health, health);
 
+        // If the material is safe to send again, a refusal does not stop the mints: this clears
+        // `is_final`, and replaces the time above with that of a retry after a refusal.
         if self.state.has(Feature::RetriedRefusals) {
             self.start_backoff(credential, refresh, failure, former_health);
         }
 
-        // A key's command has longer pauses of its own, because each run may open a dialog.
+        // A key's command has longer pauses of its own, because each run may open a dialog. They
+        // replace any time that was set above.
         if self.state.has(Feature::RareCommandRuns)
             && let Some(pause) = credential.pause_after_failure(refresh)
         {
@@ -177,8 +187,8 @@ impl Tx<'_> {
             health.since = refresh.health.since;
         }
 
-        // Unless the material is safe to retry, retries stop when the refusal has persisted and no
-        // valid token is left.
+        // Retries stop when the refusal has persisted and no valid token is left. If the material
+        // is safe to retry, `start_backoff` clears `is_final` again afterwards.
         let is_confirmed = health.since + refresh::REFUSAL_CONFIRMATION <= self.stamp.at;
         let is_served = served(credential).is_some_and(|s| s.expires_at > self.stamp.at);
         health.is_final = is_confirmed && !is_served;
@@ -204,8 +214,9 @@ impl Tx<'_> {
     }
 }
 
-/// Whether a failed mint gets no audit record: after [`FAILURES_RECORDED`] equal failures, a record
-/// is written only each time their number doubles.
+/// Whether a failed mint gets no audit record. After [`FAILURES_RECORDED`] failures in a row, of
+/// any cause, a failure is recorded only if its cause differs from the one in the status, or if the
+/// count is a power of two (16, 32, and so on).
 fn is_unaudited_repeat(refresh: &Refresh, failure: &Failure) -> bool {
     refresh.failures > FAILURES_RECORDED
         && !refresh.failures.is_power_of_two()

@@ -105,6 +105,7 @@ impl Tx<'_> {
         };
 
         let refresh = credential.refresh.as_ref();
+        // The command is out of date if a mint has spent its token, or if the refresh has changed.
         let is_spent = refresh.zip(token).is_some_and(|(r, t)| r.has_spent(t));
         if is_spent || refresh.map(Refresh::revision) != based_on {
             return Err(stale(&credential));
@@ -137,6 +138,8 @@ impl Tx<'_> {
         let entries = config.material.len() + material.len();
         check_count("material entries", entries, limit::MATERIAL)?;
 
+        // Start the trial. It takes the place of pending amendments and of an earlier trial, whose
+        // secrets then have to leave the log.
         let mut provider = self.provider(id.provider)?;
         let next = self.new_refresh(configure, None, (self.stamp.at, Reason::First));
         let epoch = next.epoch;
@@ -167,6 +170,8 @@ impl Tx<'_> {
         let is_working = credential.has_working_grant();
         let mut refresh = credential.refresh.take().ok_or(Refusal::NoRefresh)?;
 
+        // The command was prepared for a certain revision, and may not touch what identifies the
+        // grant. Another strategy, token endpoint, output or refresh token takes `replace_grant`.
         let old = refresh.config.clone();
         let is_same_grant = (old.strategy, &old.token_url, &old.outputs)
             == (config.strategy, &config.token_url, &config.outputs)
@@ -189,6 +194,8 @@ impl Tx<'_> {
             return Err(Refusal::TicketOutstanding);
         }
 
+        // Decide whether anything stored changes, and whether a mint becomes due. If neither is the
+        // case, the only thing left to do is to clear the rejection of an earlier change.
         let is_changed =
             changes_request || *old != *config || command.expires_at.is_some() || command.withdraws;
         let retries = command.retries && refresh.failures > 0;
@@ -203,11 +210,13 @@ impl Tx<'_> {
             changes_request,
             is_changed,
             mints,
+            // Whether the stored refresh is worth keeping in case the change fails.
             has_fallback: testing == Testing::Always
                 || (is_working && refresh.health.verdict != Verdict::Misconfigured),
         };
 
-        // An undo from before the upgrade means that the stored material is itself untested.
+        // Queue the change as an amendment, which a mint has to test, or else apply it now. An undo
+        // from before the upgrade means that the stored material is itself untested.
         let is_staged = changes_request
             && effect.has_fallback
             && refresh.legacy_undo().is_none()
@@ -262,10 +271,13 @@ impl Tx<'_> {
         }
         refresh.material = material;
         refresh.config = config.clone().interned();
+        // An expiry that was learned for a secret does not apply to its replacement.
         let expiries = &mut refresh.learned_expiries;
         expiries.retain(|name, _| !command.material.contains_key(name));
         self.set_given_expiry(&mut credential, command);
 
+        // Without a mint now, only a regular due time follows the new timing. One with another
+        // reason, such as a retry, stays.
         if effect.mints {
             make_due(&mut refresh, self.stamp.at);
         } else if effect.is_changed && refresh.due_reason == Reason::Due {

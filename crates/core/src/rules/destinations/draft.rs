@@ -172,6 +172,8 @@ impl<'a> Draft<'a> {
         }
         let old_evidence = before.evidence(|route| !ignored.contains(&route.name));
         let old_view = old_evidence.destinations();
+        // The closure returns the new server of each credential. `old` is its server so far, and
+        // `view` infers servers from the changed provider, as `old_view` does from the former one.
         self.decide(&ignored, |view, key, old| {
             // A new URL in `server.KEY` replaces the old server.
             let setting = server_setting(key);

@@ -57,6 +57,8 @@ impl<'a> ProviderDestinations<'a> {
         new: Option<&Route>,
         reads_servers: bool,
     ) -> BTreeMap<String, String> {
+        // A route that goes to another provider counts as deleted. `unsent` are the provider's
+        // credentials that this route does not send after the change.
         let new = new.filter(|new| new.provider == self.provider.id);
         let still_sent = new
             .map(|new| self.routed(new, new.token(self.provider)).keys)

@@ -133,7 +133,8 @@ impl Operations {
         grants: Vec<Grant>,
     ) -> Result<(u32, Position), Error> {
         let (permit, connector) = self.permitted_connector(call, named, Role::Editor).await?;
-        let state = self.replica.read(true).await?;
+        let consistent = true;
+        let state = self.replica.read(consistent).await?;
         let date = self.replica.date();
         let template = credential_of(&state, &connector)?;
 
@@ -147,6 +148,7 @@ impl Operations {
             found.as_ref().map(CatalogEntry::profile),
             &connector,
         );
+        // Check and seal each grant. Problems are collected, and any one refuses the whole import.
         for (i, grant) in grants.into_iter().enumerate() {
             let field = format!("grants[{i}]");
             let settings = rules.check(

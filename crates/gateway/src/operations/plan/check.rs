@@ -70,6 +70,7 @@ impl Planner<'_> {
             validator.problem("strategy", "must not be empty");
         }
 
+        // Some strategies need no profile. Any other needs the profile's specification.
         let without_profile = strategy.filter(|s| RefreshRequest::needs_no_profile(*s));
         let spec = match without_profile {
             Some(_) => None,
@@ -90,6 +91,9 @@ impl Planner<'_> {
             (None, None) => return None,
         };
 
+        // Correct the profile's result for what it does not know: a private key stands for the
+        // client secret, an identity needs its subject, and an older cluster has no revocation
+        // rules.
         key_material::waive_secret(&mut plan);
         let refused = self.assign_subject(provider, &mut plan.config);
         plan.errors

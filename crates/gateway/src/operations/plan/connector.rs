@@ -181,6 +181,7 @@ impl Planner<'_> {
                 .transpose()?,
             resume: change.resume,
         };
+        // The client stays, so there is nothing to test.
         let Some((template, new, changed)) = new_client else {
             command
                 .edits
@@ -188,6 +189,8 @@ impl Planner<'_> {
             return Ok(steps);
         };
 
+        // The canaries are the connections that test the new client. A cluster without amendments
+        // stores the client first, and tests it in place.
         let canaries = self.canaries(stored)?;
         if !self.state.has(Feature::PendingAmendments) {
             command
@@ -197,6 +200,8 @@ impl Planner<'_> {
             return Ok(steps);
         }
 
+        // There is no test if Evermint has registered the client itself, if the stored client only
+        // returns, or if no connection could test it.
         let rollout = if change.is_registration {
             Rollout::Registered
         } else if withdraws || canaries.is_empty() {

@@ -111,6 +111,10 @@ impl Planner<'_> {
 
     /// Adds the command for one refresh of a stored provider, after all its edits. If the same
     /// change is being tested already, returns its position instead.
+    ///
+    /// The command either *replaces* the refresh, which starts anew, or *amends* it, which keeps
+    /// its grant. For example, a new refresh token replaces it, and a new client secret amends it.
+    /// `command.awaits` lists the credentials whose test the edits wait for.
     pub(super) fn store_refresh(
         &self,
         provider: &Provider,
@@ -145,6 +149,8 @@ impl Planner<'_> {
             keep_grant(old, new);
         }
 
+        // Record the differences. `is_same_request` means that the issuer would get the same
+        // request as before, so that at most the timing changes.
         let earlier_fields = changes.fields.len();
         let changed_secrets = self.compare(old, new, changes);
         let config = &new.plan.config;
@@ -159,6 +165,8 @@ impl Planner<'_> {
             return Ok(Some(position));
         }
 
+        // Asking for the stored configuration again can take back a pending amendment. Tell the
+        // operator what becomes of that amendment.
         let withdraws = is_same_request && self.withdraws(credential, new, changes);
         if old.pending().is_some() {
             let fate = match (withdraws, is_same_request) {
@@ -211,6 +219,8 @@ impl Planner<'_> {
         amend.withdraws = withdraws;
         amend.retries |= keeps_client && is_repeated && !withdraws && !is_accepted(old);
 
+        // The refresh counts as unchanged if it sends the same request, and either only withdraws
+        // an amendment or has no other reason to mint.
         let needs_mint = !has_minted
             || !is_accepted(old)
             || old.is_restored()

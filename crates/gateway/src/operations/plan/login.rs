@@ -246,6 +246,8 @@ impl Planner<'_> {
             .iter()
             .find(|new| new.id == credential.id || self.intent.login.is_some())
             .map(|new| &new.plan.config);
+        // The token endpoint after the change: that of the request, or else that of a running
+        // trial, or else the stored one.
         let url = new
             .or(old.trial().map(|trial| &*trial.refresh.config))
             .map_or(old_url, |new| &new.token_url);
@@ -265,6 +267,8 @@ impl Planner<'_> {
                 .any(|old| is_same_origin(old, url))
         };
 
+        // If this request moves the endpoint, the old issuer's settings are stale, except for those
+        // that the request sets again.
         let has_moved = !is_at_old_issuer(url);
         let mut stale = Vec::new();
         if has_moved && new.is_some() {

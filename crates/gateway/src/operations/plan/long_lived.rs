@@ -68,7 +68,9 @@ impl LongLived {
             && text[4..].starts_with("Q~");
         let begins = |starts: &[&str]| starts.iter().any(|start| text.starts_with(start));
         let kinds = [
+            // `GOCSPX-` is Google's prefix.
             (is_entra || begins(&["GOCSPX-"]), Self::ClientSecret),
+            // The prefixes of Google, GitHub and Slack.
             (begins(&["1//0", "ghr_", "xoxe-1-"]), Self::RefreshToken),
             (
                 is_plain && text.len() == 20 && begins(&["AKIA"]),

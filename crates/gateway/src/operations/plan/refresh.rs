@@ -405,6 +405,7 @@ impl Planner<'_> {
         let lacks_token = !request
             .material_names()
             .any(|name| [REFRESH_TOKEN, USER_FILE].contains(&declared_name(spec, name)));
+        // The stored strategy, or `None` if the request names another one.
         let old_strategy = old
             .map(|old| old.config.strategy)
             .filter(|old| request.strategy.is_none_or(|new| new == *old));
@@ -427,8 +428,9 @@ impl Planner<'_> {
             request.scopes = scopes.map_or(request.scopes, Iterator::collect);
         }
 
-        // An OAuth app may lack its refresh token until somebody logs in, but a working grant never
-        // gives way to one.
+        // Decide whether a missing refresh token is an error. An OAuth app may lack one until
+        // somebody logs in, but such an app must not replace a working grant. A login has one only
+        // in its last step, and a connector never, because its users bring their own.
         let may_await_login = (self.intent.omitted == Omitted::Removed || old_strategy.is_some())
             && self.state.has(Feature::Plans)
             && !known.is_some_and(|credential| credential.has_working_grant());
@@ -447,6 +449,8 @@ impl Planner<'_> {
         let plan = self.check_refresh(&mut fields, provider, request, token);
         let (key, mut plan) = fields.finish(|| key.zip(plan))?;
 
+        // A file of `evermint apply` cannot state what a login has found out, so that is kept for
+        // as long as the refresh has not moved.
         let is_moved = old.is_some_and(|old| self.is_moved(old, &stored, &plan));
         if let Some(old) = old
             && self.intent.omitted == Omitted::Removed

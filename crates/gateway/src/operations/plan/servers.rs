@@ -8,6 +8,11 @@
 //! of the provider and its routes, which works out the new servers. *Edits* are the commands that
 //! do not change a refresh; they can wait for a mint. `docs/internals/destinations.md` explains the
 //! design.
+//!
+//! `Moves` collects the side effects of the replay: further edits, warnings, and `based_on`, the
+//! providers that were read. The command is refused if one of those changes before it commits. A
+//! *pair* is a credential and one of its destinations; a `PairChange` lists those that one
+//! credential gains and loses.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -68,6 +73,7 @@ impl Planner<'_> {
         }
         refreshes.extend(configs.iter().map(|(key, config)| (key.clone(), config)));
 
+        // Replay the change: first the settings and credentials, then the routes.
         let mut draft = before.clone();
         let mut moves = Moves::default();
         draft.change_provider(&provider.config, keys, refreshes, &supplied);
@@ -75,7 +81,9 @@ impl Planner<'_> {
         let refused_routes = self.plan_routes(&mut draft, steps, &mut moves);
 
         // A new value that goes to a new server has left the old one, even if a route that is not
-        // part of this change still leads there.
+        // part of this change still leads there. For example, a change brings a new key and a route
+        // to gateway B, while an older route leads to gateway A. Without the limit, A would get B's
+        // key.
         let declared = BTreeSet::from_iter(self.change.routes.iter().map(|new| new.name.clone()));
         let gains = draft.destinations().changes_since(&before.destinations());
         for pair in gains.iter().filter(|pair| !pair.added.is_empty()) {
@@ -88,7 +96,9 @@ impl Planner<'_> {
         self.wait_for_new_source(&pairs, &supplied, steps)?;
 
         // The `SetServers` commands in `moves` are for providers that lose a route to this one. If
-        // the edits wait for a mint, those servers may be out of date by then.
+        // the edits wait for a mint, those commands may be out of date by then, so they are
+        // dropped. Such a provider keeps its stored servers until a later change decides them
+        // again.
         if !steps.command.awaits.is_empty() {
             moves
                 .edits
@@ -123,6 +133,7 @@ impl Planner<'_> {
                     let key = replace.configure.credential.key.clone();
                     supplied.values.insert(key);
                 }
+                // An amendment is a new source unless it only changes the timing.
                 Command::AmendRefresh(amend) => {
                     let stored = self.state.credentials.get(&amend.credential);
                     let old = stored.and_then(|credential| credential.refresh.as_ref());
@@ -138,19 +149,22 @@ impl Planner<'_> {
         }
 
         // A source that an earlier change has set, and that has not delivered its first value,
-        // still counts as new.
+        // still counts as new. Edits that wait in the credential show this: either they wait for
+        // its first value, or this request repeats the change whose test they wait for.
         for new in &steps.refreshes {
             let stored = self.state.credentials.get(&new.id);
-            let is_awaited = stored.is_some_and(|c| c.untested_edits().is_some())
-                || (steps.repeats.is_some() && stored.is_some_and(|c| c.waiting().is_some()));
-            if is_awaited {
+            let awaits_first_value = stored.is_some_and(|c| c.untested_edits().is_some());
+            let repeats_waiting_change =
+                steps.repeats.is_some() && stored.is_some_and(|c| c.waiting().is_some());
+            if awaits_first_value || repeats_waiting_change {
                 supplied.values.insert(new.id.key.clone());
             }
         }
 
         // A file of `evermint apply` repeats its settings in every run, so there `server.KEY` says
         // nothing new.
-        if self.intent.omitted != Omitted::Removed {
+        let is_from_file = self.intent.omitted == Omitted::Removed;
+        if !is_from_file {
             let named = keys
                 .iter()
                 .filter(|key| self.change.config.contains_key(&server_setting(key)));
@@ -159,8 +173,9 @@ impl Planner<'_> {
         supplied
     }
 
-    /// Whether the change can affect a server. Most changes only replace a value, and do not have
-    /// to conflict with each other.
+    /// Whether the change can affect a server. Most changes only replace a value. They skip this
+    /// stage, so that they get no `based_on`, which would make concurrent changes refuse each
+    /// other.
     fn concerns_servers(
         &self,
         provider: &Provider,
@@ -312,6 +327,8 @@ impl Planner<'_> {
         if !command.awaits.contains(&id) {
             command.awaits.push(id.clone());
         }
+
+        // With `moved`, the edits wait for the credential's next mint even if that tests nothing.
         command.moved = Some(id);
         Ok(())
     }
@@ -361,8 +378,9 @@ impl Planner<'_> {
         // The remaining servers are an edit. Leave it out if it would be the only one, and would
         // merely write down what readers infer for older credentials anyway. A change of a refresh
         // alone would otherwise start to wait for its mint.
-        let replaces = servers.keys().any(|key| old.get(key).is_some());
-        if command.deferrable().next().is_some() || replaces || draft.differs_from(&old) {
+        let replaces_stored_server = servers.keys().any(|key| old.get(key).is_some());
+        let has_other_edits = command.deferrable().next().is_some();
+        if has_other_edits || replaces_stored_server || draft.differs_from(&old) {
             command.edits.extend(draft.command(servers));
         }
     }

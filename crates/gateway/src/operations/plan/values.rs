@@ -266,6 +266,8 @@ impl Planner<'_> {
             .warnings
             .extend(self.route_warnings(stored, &values));
 
+        // The changes of the credentials, where `None` deletes one. Up to the routes below, it has
+        // only deletions; the new values are added after that.
         let deleted = self.change.delete_credentials.iter();
         let mut credentials: BTreeMap<_, _> = deleted
             .filter_map(|key| Some((key.parse().ok()?, None)))
@@ -313,9 +315,10 @@ impl Planner<'_> {
                     .push(Command::DeleteRefresh(DeleteRefresh { credential }));
             }
             if !is_declared {
+                let (was_set, is_set) = (true, false);
                 steps
                     .changes
-                    .secret(&format!("credentials.{key}"), true, false);
+                    .secret(&format!("credentials.{key}"), was_set, is_set);
                 credentials.insert(key.clone(), None);
             }
         }
@@ -340,13 +343,16 @@ impl Planner<'_> {
                 .map(|(key, value)| (key, Some(value))),
         );
 
+        // The settings that change. An editor's patch also repeats those that it names and that
+        // look unchanged, so that it needs no version check.
         let mut config = difference(&stored.config, &provider.config);
         if self.restates_settings() && steps.refreshes.is_empty() {
             let named = self.change.config.keys().chain(&self.change.delete_config);
             config.extend(named.map(|name| (name.clone(), provider.config.get(name).cloned())));
         }
 
-        // A later credential of the same name may belong to another server.
+        // Delete `server.KEY` together with its credential, because a later credential of the same
+        // name may belong to another server.
         for name in removed.iter().map(server_setting) {
             if stored.config.contains_key(&name) && !self.change.config.contains_key(&name) {
                 config.insert(name, None);

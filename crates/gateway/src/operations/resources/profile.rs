@@ -31,7 +31,10 @@ impl Operations {
     ) -> Result<(bool, Diff), Error> {
         let texts = [text];
         let mut changes = Diff::default();
-        let reviewed = self.review(call, &scope, &texts, false);
+
+        // An import would make it an error that the profile exists already.
+        let is_import = false;
+        let reviewed = self.review(call, &scope, &texts, is_import);
         changes.warnings.extend(
             reviewed
                 .findings
@@ -70,6 +73,7 @@ impl Operations {
             }
         }
 
+        // Report the hosts that stored credentials gain or lose with this profile.
         if is_changed {
             let moves = self.moves_by_profiles(call, &scope, &profiles)?;
             let added = moves.destinations.iter().flat_map(|pair| &pair.added);
@@ -81,6 +85,8 @@ impl Operations {
             changes.destinations = moves.destinations;
         }
 
+        // Import a new profile. A stored one is updated if it differs, and then joins the set if it
+        // is not in it yet.
         let Some(stored) = stored else {
             let imported = self.import_profiles(call, scope, &texts).await?;
             imported.written.ok_or_else(|| invalid(imported.findings))?;

@@ -198,6 +198,8 @@ impl Transport {
             .resolve_override(&request.url)
             .map_err(NoAnswer::Refused)?;
 
+        // When a request is only to be explained, keep the description of the first one, and send
+        // nothing.
         if let Some(kept) = &self.explanation {
             let mut kept = kept.lock().unwrap_or_else(PoisonError::into_inner);
             kept.get_or_insert_with(|| explain::describe(&request));

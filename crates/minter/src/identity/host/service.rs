@@ -70,7 +70,9 @@ impl MetadataRequest<'_> {
             ))
         };
 
-        // The connect timeout is too short for a slow lookup, whose result the client then reuses.
+        // Look the name up first, with a longer time limit: the client's own lookup has to fit into
+        // `CONNECT_TIMEOUT`. The addresses are not needed here. `dns` keeps the result of a slow
+        // lookup, so the client then gets it immediately.
         let lookup = dns::lookup(url.host_str().unwrap_or_default(), 0, dns::TIMEOUT).await;
         lookup.map_err(|error| {
             failed(format!(

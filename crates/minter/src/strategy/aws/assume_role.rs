@@ -27,7 +27,8 @@ use crate::oauth::exchange::Proof;
 use crate::strategy::aws;
 use crate::strategy::interface::{CredentialRefresher, Outputs};
 
-/// Assumes an AWS role with a key pair.
+/// Assumes an AWS role with a key pair or with the host's role. With the host's identity and no
+/// `role_arn`, it returns the host's own session instead.
 #[derive(Clone, Copy, Debug)]
 pub struct AwsStsAssumeRole;
 
