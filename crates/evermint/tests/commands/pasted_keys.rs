@@ -27,6 +27,12 @@ async fn a_key_for_a_header_is_refused_with_a_second_line_and_doubted_if_it_look
 
     for (name, kind, value, warning) in [
         ("b", "openai", "sk-made-up\r\n\n", None),
+        (
+            "f",
+            "openai",
+            "OPENAI_API_KEY=sk-made-up\n",
+            Some(".env file"),
+        ),
         ("c", "generic", "first line\nsecond line\n", None),
         (
             "d",

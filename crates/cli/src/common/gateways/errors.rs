@@ -49,7 +49,7 @@ fn remedy(url: &str, status: &Status) -> Option<String> {
         (Code::NotFound, _) => {
             "check the name and the --workspace; `list` shows the existing names"
         }
-        (Code::AlreadyExists, _) => "choose another name, or `update` the existing object",
+        (Code::AlreadyExists, _) => "choose another name, or change or delete the existing object",
         (_, Some(Reason::VersionMismatch)) => {
             "read it again, then repeat the change with its current version"
         }

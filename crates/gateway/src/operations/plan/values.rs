@@ -193,17 +193,35 @@ impl Planner<'_> {
         }
 
         let value = value.expose().trim_ascii();
+        let assignment = format!("{key}=");
+        let is_env_file = value.split(|byte| *byte == b'\n').any(|line| {
+            let line = line.strip_prefix(b"export ").unwrap_or(line);
+            line.starts_with(assignment.as_bytes())
+        });
+        let remedy = if is_env_file {
+            format!(
+                "it looks like a .env file, so load that in your shell, and give --credential {key} alone"
+            )
+        } else {
+            "if the key is the first line, pass it through `head -n 1`".to_owned()
+        };
+
         if value.contains(&b'\n') {
             let field = format!("{}.value", entry("credentials", key.as_str()));
-            let problem = "has several lines, but is sent in a header, which has only one; if the \
-                           key is the first line, pass it through `head -n 1`. To store it \
-                           anyway: --allow-long-lived";
-            return Err(error::invalid_field(&field, problem));
+            let problem = format!(
+                "has several lines, but is sent in a header, which has only one; {remedy}. To \
+                 store it anyway: --allow-long-lived"
+            );
+            return Err(error::invalid_field(&field, &problem));
         }
 
         // The following are only warnings: such values fit into a header, and a server without
         // authentication accepts them.
-        if value.starts_with(b"op://") {
+        if is_env_file {
+            changes
+                .warnings
+                .push(format!("{key} begins with its own name; {remedy}"));
+        } else if value.starts_with(b"op://") {
             changes.warnings.push(format!(
                 "{key} is a reference to 1Password, and not the key itself; to read the key from \
                  there, use --from-command 'op read REFERENCE'"
