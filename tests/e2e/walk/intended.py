@@ -160,6 +160,14 @@ def script_may_omit_the_key(difference):
     return not difference.reach and "credential_key is missing, and" in old.stderr and "which may belong to another server" in new.stderr
 
 
+def apply_may_omit_the_key(difference):
+    """`apply` stopped at a route without credential_key, and only its second run had the result of 0.1.6. The first one has it now."""
+    old, new = difference.old.result, difference.new.result
+    is_stopped = not difference.reach and "apply stopped" in old.stderr and "credential_key is missing, and" in old.stderr
+    is_announced = "credential_key: " in new.stdout and "set the route again with --credential-key" in new.stderr
+    return is_stopped and is_announced and new.returncode == 0
+
+
 def key_stays_where_it_was_last_named(difference):
     """A change that named no server for a key gave it another one, that of the provider or of other keys' routes."""
     reach, old = difference.reach, difference.old
@@ -171,7 +179,7 @@ def key_stays_where_it_was_last_named(difference):
 
 
 INTENDED = {
-    (0, 1, 8): [script_may_omit_the_key, key_stays_where_it_was_last_named],
+    (0, 1, 8): [script_may_omit_the_key, apply_may_omit_the_key, key_stays_where_it_was_last_named],
     (0, 1, 7): [
         azure_key_stays_at_its_resource,
         named_resource_gets_its_key,
