@@ -51,11 +51,9 @@ fn up_and_doctor_report_a_personal_replica_of_the_last_release_until_it_is_resta
     let output = String::from_utf8_lossy(&done.stdout);
     assert!(done.status.success(), "{output}");
     let (before, after) = output.split_once("local replica stopped").unwrap();
-    let versions = concat!(
-        "0.1.6, but this program is version ",
-        env!("CARGO_PKG_VERSION")
-    );
-    for words in [versions, "evermint down && evermint up"] {
+    // A release that is built from the history has a suffix after its number.
+    let new_version = concat!(", but this program is version ", env!("CARGO_PKG_VERSION"));
+    for words in ["version 0.1.6", new_version, "evermint down && evermint up"] {
         assert_eq!(before.matches(words).count(), 2, "{output}");
         assert!(!after.contains(words), "{output}");
     }
