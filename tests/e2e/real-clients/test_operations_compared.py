@@ -92,6 +92,12 @@ def without_credentials(request):
     return comparable(request | {"headers": headers})
 
 
+def at_global(request):
+    """The same request at Vertex AI's global endpoint."""
+    url = request["url"].removeprefix("us-central1-").replace("/locations/us-central1/", "/locations/global/")
+    return request | {"url": url, "headers": request["headers"] | {"host": url.partition("/")[0]}}
+
+
 def difference(expected, arrived):
     if len(expected) != len(arrived):
         return f"{len(arrived)} requests instead of {[request['url'] for request in expected]}"
@@ -126,6 +132,9 @@ def test_each_operation_arrives_as_it_does_directly(sandbox, site, setup):
         for request in arrived:
             tokens = {request["headers"][h].removeprefix("Bearer ") for h in CREDENTIAL_HEADERS if h in request["headers"]}
             assert tokens and tokens <= live, name
+        # No single region serves the Interactions API, so a route sends it to `global`.
+        if name.startswith("interactions.") and setup.route is not None:
+            expected = [at_global(request) for request in expected]
         if found := difference(expected, arrived):
             differing[name] = f"{found}; {outcome}"
 
