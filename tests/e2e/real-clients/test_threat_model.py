@@ -222,6 +222,20 @@ def test_a_sandbox_token_opens_only_its_own_bundle_which_has_no_material(sandbox
         assert call_cluster(sandbox, forged, "/v1/sandboxes/other/bundle").status_code == 401
 
 
+@pytest.mark.parametrize(("access", "is_served"), [("full", True), ("read-only", False)])
+def test_no_endpoint_serves_a_token_that_has_rules(sandbox, access, is_served):
+    sandbox.attach("google")
+    sandbox.evermint("provider refresh rotate google --wait=2m")
+    sandbox.evermint(f"sandbox attach agent-1 google --access {access}")
+
+    url = "http://$GCE_METADATA_HOST/computeMetadata/v1/instance/service-accounts/default/token"
+    from_agent = attempt(sandbox, f"--header 'Metadata-Flavor: Google' {url}", options=["--metadata", "google"]).stdout
+    from_cluster = call_cluster(sandbox, sandbox.evermint("sandbox token agent-1").strip(), "/v1/token/google").text
+
+    for response in [from_agent, from_cluster]:
+        assert any(token in response for token in world.tokens) == is_served
+
+
 @pytest.mark.usefixtures("key")
 def test_a_program_does_not_inherit_the_operators_login(sandbox):
     variables = sandbox.run("env")
