@@ -236,3 +236,57 @@ async fn an_editor_adopts_a_copy_of_a_platform_profile_but_cannot_revert_it() {
         "{refused:?}"
     );
 }
+
+/// The profile stores these URLs as other settings, such as a region.
+#[tokio::test]
+async fn a_pasted_url_of_the_vendor_takes_a_new_key_away_from_the_gateway() {
+    let vendors = [
+        (
+            "ibm-watsonx",
+            "WATSONX_TOKEN",
+            "https://us-south.ml.cloud.ibm.com/ml/gateway/v1",
+            "*.ml.cloud.ibm.com:443",
+        ),
+        (
+            "azure-openai",
+            "AZURE_OPENAI_API_KEY",
+            "https://acme.openai.azure.com/openai/v1",
+            "acme.openai.azure.com:443",
+        ),
+        (
+            "vertex",
+            "VERTEX_AI_TOKEN",
+            "https://us-east1-aiplatform.googleapis.com/v1/projects/p/locations/us-east1",
+            "aiplatform.googleapis.com:443",
+        ),
+    ];
+    for (kind, key, url, host) in vendors {
+        for is_named_by_route in [false, true] {
+            let harness = Harness::start().await;
+            harness.finish_upgrade();
+            let mut provider = v1::CreateProviderRequest {
+                r#type: kind.to_owned(),
+                ..llm(&[(key, "of-the-gateway")])
+            };
+            let mut to_gateway = route("corp", GATEWAY);
+            if !is_named_by_route {
+                provider.config = strings(&[("base_url", GATEWAY)]);
+                to_gateway.url.clear();
+            }
+            harness.providers().create_provider(provider).await.unwrap();
+            harness.inference().set_route(to_gateway).await.unwrap();
+
+            let update = v1::UpdateProviderRequest {
+                name: "llm".to_owned(),
+                config: strings(&[("base_url", url)]),
+                credentials: credentials(&[(key, "of-the-vendor")]),
+                ..Default::default()
+            };
+            harness.providers().update_provider(update).await.unwrap();
+
+            let hosts = destinations(&harness).await.join(" ");
+            assert!(hosts.contains(host), "{kind}: {hosts}");
+            assert!(!hosts.contains("corp.example"), "{kind}: {hosts}");
+        }
+    }
+}

@@ -44,6 +44,8 @@ pub struct Supplied {
     pub servers: BTreeSet<CredentialKey>,
     /// Whether the change also declares routes, as a file does.
     pub has_routes: bool,
+    /// Whether it has a base URL at the vendor that is stored as other settings, such as a region.
+    pub has_unfolded_url: bool,
 }
 
 impl<'a> Draft<'a> {
@@ -246,7 +248,12 @@ impl<'a> Draft<'a> {
         let names_vendor = |view: &ProviderDestinations<'_>| {
             view.base_url.as_ref().is_some_and(|api| !api.is_gateway)
         };
-        old.withholds(key) && !names_vendor(&old) && names_vendor(&self.destinations())
+        // An unfolded URL is not stored, so only the settings show whether it is a new one.
+        let is_unfolded_anew =
+            supplied.has_unfolded_url && self.provider.config != before.provider.config;
+        old.withholds(key)
+            && !names_vendor(&old)
+            && (is_unfolded_anew || names_vendor(&self.destinations()))
     }
 
     /// Replaces the route `name` with `new`, whose credentials gain the route's address. Without

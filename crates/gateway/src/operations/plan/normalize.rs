@@ -109,10 +109,21 @@ impl Intent {
 }
 
 impl<'a> Planner<'a> {
+    /// The base URLs in the change that are stored as other settings, such as a region, because
+    /// they are addresses of the vendor. Each still replaces the stored URL of its name.
+    pub(super) fn unfolded_urls(&self) -> Vec<&'a String> {
+        let given = &self.change.config;
+        let mut unfolded = given.clone();
+        if let Some(profile) = self.profile {
+            profile.unfold_base_url(&mut unfolded);
+        }
+        Vec::from_iter(given.keys().filter(|name| !unfolded.contains_key(*name)))
+    }
+
     pub(super) fn removals(&self) -> Removals<'a> {
         let change = self.change;
         let mut removals = Removals {
-            settings: change.delete_config.iter().collect(),
+            settings: Vec::from_iter(change.delete_config.iter().chain(self.unfolded_urls())),
             // The labels that get a value are added again afterwards.
             labels: change.labels.keys().collect(),
             return_to: change

@@ -121,6 +121,7 @@ impl Planner<'_> {
     fn supplied(&self, keys: &[CredentialKey], steps: &Steps) -> Supplied {
         let mut supplied = Supplied {
             has_routes: !self.change.routes.is_empty(),
+            has_unfolded_url: !self.unfolded_urls().is_empty(),
             ..Supplied::default()
         };
         for step in steps.command.steps() {
