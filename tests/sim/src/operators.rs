@@ -165,6 +165,7 @@ impl World {
             name: name("r", 0),
             provider: self.ids[0].provider,
             credential: None,
+            is_doubtful: false,
             model: "m".to_owned(),
             timeout_secs: 0,
             limit_models: false,

@@ -42,6 +42,7 @@ impl Tx<'_> {
             provider: command.provider,
             credential: credential.cloned(),
             is_pinned,
+            is_doubtful: command.is_doubtful,
             model: command.model.clone(),
             timeout_secs: command.timeout_secs,
             limit_models: command.limit_models,

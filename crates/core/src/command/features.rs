@@ -126,6 +126,7 @@ impl Command {
             ]),
             Self::SetRoute(c) => highest(&[
                 (Feature::Attachments, c.limit_models),
+                (Feature::StoredServers, c.is_doubtful),
                 (
                     Feature::ModelGateways,
                     !crate::encoding::is_default(&c.upstream),

@@ -280,6 +280,9 @@ pub struct SetRoute {
     pub name: Name,
     pub provider: ProviderId,
     pub credential: Option<CredentialKey>,
+    /// See [`Route::is_doubtful`](crate::provider::Route::is_doubtful).
+    #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
+    pub is_doubtful: bool,
     pub model: String,
     pub timeout_secs: u64,
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]

@@ -94,6 +94,10 @@ pub struct Route {
     /// Whether `apply` has filled in `credential`, so that it is not the operator's choice.
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub is_pinned: bool,
+    /// Whether the credential was guessed, although it seemed to belong to another server. The
+    /// route then sends it, but does not count as naming its server.
+    #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
+    pub is_doubtful: bool,
     /// The model that calls use.
     pub model: String,
     /// Time limit of one call in seconds; 0 if the sandbox decides.

@@ -302,6 +302,7 @@ fn full() -> World {
             name: name(route),
             provider: ProviderId(1),
             credential: None,
+            is_doubtful: false,
             model: "m".to_owned(),
             timeout_secs: 1,
             limit_models: false,

@@ -60,6 +60,7 @@ fn set_route(provider: u128) -> Command {
         name: name("inference.local"),
         provider: ProviderId(provider),
         credential: None,
+        is_doubtful: false,
         model: "m".to_owned(),
         timeout_secs: 0,
         limit_models: false,

@@ -286,6 +286,7 @@ fn command(world: &World, step: &Step) -> Option<Command> {
             name: route,
             provider: ProviderId(u128::from(*p)),
             credential: None,
+            is_doubtful: false,
             model: "m".to_owned(),
             timeout_secs: 1,
             limit_models: false,

@@ -80,6 +80,7 @@ impl NewRoute {
             provider: provider.id,
             credential: self.credential.clone(),
             is_pinned: false,
+            is_doubtful: false,
             model: self.model.clone(),
             timeout_secs: self.timeout_secs,
             limit_models: self.limit_models,
@@ -99,6 +100,12 @@ impl NewRoute {
                     None
                 }
             };
+
+            // A guess stays doubtful until the operator names the credential, also if the route is
+            // edited meanwhile.
+            let keeps_doubt = old
+                .is_some_and(|old| old.is_doubtful && old.token(provider) == route.token(provider));
+            route.is_doubtful = draft.stores_servers() && (planned.is_doubtful || keeps_doubt);
         }
 
         // A missing upstream alone does not refuse the route. It is reported as the route's
@@ -185,6 +192,7 @@ impl NewRoute {
 fn is_same(old: &Route, new: &Route) -> bool {
     (&old.credential, &old.model, &old.upstream) == (&new.credential, &new.model, &new.upstream)
         && (old.timeout_secs, old.limit_models) == (new.timeout_secs, new.limit_models)
+        && old.is_doubtful == new.is_doubtful
 }
 
 /// Checks the route's own URL against the replica's settings, and its headers against the
@@ -240,6 +248,7 @@ pub(super) fn set_route_command(route: Route) -> Command {
         name: route.name,
         provider: route.provider,
         credential: route.credential,
+        is_doubtful: route.is_doubtful,
         model: route.model,
         timeout_secs: route.timeout_secs,
         limit_models: route.limit_models,

@@ -290,3 +290,54 @@ async fn a_pasted_url_of_the_vendor_takes_a_new_key_away_from_the_gateway() {
         }
     }
 }
+
+#[tokio::test]
+async fn a_doubtful_route_moves_its_key_only_when_it_is_confirmed() {
+    const OWN: &str = "https://own.openai.azure.com/openai/v1";
+    const OTHER: &str = "https://other.openai.azure.com/openai/v1";
+    let with_key = |url, key: &str| v1::SetRouteRequest {
+        credential_key: key.to_owned(),
+        ..route("main", url)
+    };
+
+    for (named_key, resource) in [
+        (Some("A_KEY"), "other"),
+        (Some("B_KEY"), "own"),
+        (None, "own"),
+    ] {
+        let harness = Harness::start().await;
+        harness.finish_upgrade();
+        let provider = v1::CreateProviderRequest {
+            r#type: "azure-openai".to_owned(),
+            ..llm(&[("A_KEY", "a"), ("B_KEY", "b")])
+        };
+        harness.providers().create_provider(provider).await.unwrap();
+        let mut routes = harness.inference();
+        routes.set_route(with_key(OWN, "A_KEY")).await.unwrap();
+
+        let guess = routes.set_route(route("main", OTHER)).await.unwrap();
+        assert!(guess.into_inner().credential_is_doubtful);
+        let edit = v1::SetRouteRequest {
+            model: "newer".to_owned(),
+            ..route("main", OTHER)
+        };
+        routes.set_route(edit).await.unwrap();
+
+        if let Some(key) = named_key {
+            routes.set_route(with_key(OTHER, key)).await.unwrap();
+        } else {
+            let delete = v1::DeleteRouteRequest {
+                name: "main".to_owned(),
+                ..Default::default()
+            };
+            routes.delete_route(delete).await.unwrap();
+        }
+
+        let hosts = destinations(&harness).await;
+        assert!(!hosts.is_empty(), "{named_key:?}");
+        assert!(
+            hosts.iter().all(|host| host.starts_with(resource)),
+            "{named_key:?}: {hosts:?}"
+        );
+    }
+}

@@ -32,6 +32,13 @@ impl ProviderDestinations<'_> {
         {
             self.add_api(&mut server, api);
         }
+
+        // A doubtful route may have the wrong credential, so that one keeps its former server too.
+        if self.routes_with(key).any(|routed| routed.route.is_doubtful) {
+            let routes = self.routes.iter().map(|routed| routed.route);
+            let certain = Vec::from_iter(routes.filter(|route| !route.is_doubtful));
+            server.extend(self.with_routes(self.provider, certain).infer_server(key));
+        }
         server
     }
 

@@ -15,7 +15,7 @@ use crate::provider::{Provider, Route};
 
 impl<'a> ProviderDestinations<'a> {
     /// The destinations with the same profile and refreshes, but other settings and routes.
-    fn with_routes<'b>(
+    pub(super) fn with_routes<'b>(
         &'b self,
         provider: &'b Provider,
         routes: Vec<&'b Route>,
@@ -58,9 +58,10 @@ impl<'a> ProviderDestinations<'a> {
         reads_servers: bool,
     ) -> BTreeMap<String, String> {
         // A route that goes to another provider counts as deleted. `unsent` are the provider's
-        // credentials that this route does not send after the change.
+        // credentials that this route does not send after the change, or only on a doubtful guess.
         let new = new.filter(|new| new.provider == self.provider.id);
         let still_sent = new
+            .filter(|new| !new.is_doubtful)
             .map(|new| self.routed(new, new.token(self.provider)).keys)
             .unwrap_or_default();
         let old = self.route(name);
@@ -69,8 +70,10 @@ impl<'a> ProviderDestinations<'a> {
         unsent.retain(|key| !still_sent.contains(key));
 
         // Record the route's URL as the server of each key that it no longer sends. A provider with
-        // a single credential needs no such record, because its settings apply to that one.
+        // a single credential needs no such record, because its settings apply to that one. The URL
+        // of a doubtful route may not be the key's server at all.
         let mut settings = BTreeMap::new();
+        let old = old.filter(|old| !old.route.is_doubtful);
         if let Some(old) = old
             && let Some(url) = &old.route.upstream.url
             && self.provider.credentials.len() > 1
@@ -80,8 +83,8 @@ impl<'a> ProviderDestinations<'a> {
                 .iter()
                 .filter(|key| was_sent(key) && !self.only_signs(key))
             {
-                // A route that keeps its URL and only gets another key corrects a mistake, such as
-                // a guess. The old key then belongs to its other routes.
+                // A route that keeps its URL and only gets another key corrects a mistake. The old
+                // key then belongs to its other routes.
                 let is_corrected = new.is_some_and(|new| new.upstream.url.as_ref() == Some(url));
                 if is_corrected && self.routes_with(key).count() > 1 {
                     continue;
@@ -101,8 +104,10 @@ impl<'a> ProviderDestinations<'a> {
             .filter(|api| !api.is_gateway && self.base_url.is_none())
             .and_then(|api| api.addresses.first())
         {
-            for key in self
-                .keys_stranded_by(name, new)
+            let mut stranded = self.keys_stranded_by(name, new);
+            let doubtful = new.filter(|new| new.is_doubtful);
+            stranded.extend(doubtful.and_then(|new| new.token(self.provider)));
+            for key in stranded
                 .into_iter()
                 .filter(|key| was_sent(key) && self.declaration(key).is_some())
             {

@@ -183,6 +183,7 @@ impl Planner<'_> {
                     if let Some(new) = successor {
                         commands.push(set_route_command(Route {
                             credential: (remaining.first() != Some(new)).then(|| new.clone()),
+                            is_doubtful: false,
                             ..route.clone()
                         }));
                     }

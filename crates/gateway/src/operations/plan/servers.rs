@@ -229,6 +229,7 @@ impl Planner<'_> {
 
             let new = Route {
                 credential: set.credential.clone(),
+                is_doubtful: set.is_doubtful,
                 ..old.clone()
             };
             if new.token(draft.provider()) != old.token(draft.provider()) {
