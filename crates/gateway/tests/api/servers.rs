@@ -341,3 +341,34 @@ async fn a_doubtful_route_moves_its_key_only_when_it_is_confirmed() {
         );
     }
 }
+
+#[tokio::test]
+async fn a_route_that_gets_its_first_address_takes_the_key_of_that_server() {
+    let harness = Harness::start().await;
+    harness.finish_upgrade();
+    let provider = v1::CreateProviderRequest {
+        r#type: "azure-openai".to_owned(),
+        ..llm(&[("AZURE_KEY", "azure"), ("GATEWAY_KEY", "gateway")])
+    };
+    harness.providers().create_provider(provider).await.unwrap();
+
+    for (name, url, key) in [
+        ("azure", "https://acme.openai.azure.com", "AZURE_KEY"),
+        ("corp", GATEWAY, "GATEWAY_KEY"),
+        ("late", "", "AZURE_KEY"),
+        ("late", GATEWAY, ""),
+    ] {
+        let request = v1::SetRouteRequest {
+            credential_key: key.to_owned(),
+            ..route(name, url)
+        };
+        harness.inference().set_route(request).await.unwrap();
+    }
+
+    let hosts = destinations(&harness).await;
+    assert!(!hosts.is_empty());
+    assert!(
+        hosts.iter().all(|host| host.starts_with("acme.")),
+        "{hosts:?}"
+    );
+}

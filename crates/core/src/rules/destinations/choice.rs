@@ -195,8 +195,17 @@ impl<'a> ProviderDestinations<'a> {
         if old.route.upstream.url == new.upstream.url {
             return Some(key);
         }
-        let (Some(from), Some(to)) = (&old.api, self.api_of(new, key)) else {
+        let Some(to) = self.api_of(new, key) else {
             return Some(key);
+        };
+
+        // A route that had no address has no server to stay at. It keeps its credential unless its
+        // first address is known to be that of another one.
+        let Some(from) = &old.api else {
+            let is_here = |other| self.ownership(other, new) == Ownership::Here;
+            let is_for_other = self.ownership(key, new) == Ownership::Elsewhere
+                && self.tokens_for(new).into_iter().any(is_here);
+            return (!is_for_other).then_some(key);
         };
 
         let is_valid_there = to.is_among(&from.addresses)
