@@ -350,6 +350,25 @@ async fn a_profile_adds_an_endpoint_for_its_own_keys_and_says_so() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_profile_does_not_give_the_providers_host_a_key_that_has_its_own_server() {
+    let team = Team::start().await;
+    team.create(
+        "--type generic-oauth2 --credential ACCESS_TOKEN=own --config API_HOST=api.corp.example",
+    );
+    team.ok(&format!(
+        "provider update llm --credential OTHER_KEY=other --config server.OTHER_KEY={GATEWAY}"
+    ));
+
+    let profile = team.ok("provider profile export generic-oauth2").out;
+    team.0.write("profile.yaml", &profile);
+    team.ok("provider profile import profile.yaml");
+
+    assert!(team.hosts_with("own").contains("api.corp.example"));
+    assert!(!team.hosts_with("other").contains("api.corp.example"));
+    team.0.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_script_that_omits_the_key_of_a_route_gets_a_warning_and_no_check() {
     let team = Team::with_vendor().await;
     team.ok("provider update llm --credential OTHER_KEY=other");

@@ -317,8 +317,15 @@ impl<'a> Draft<'a> {
         self.profile = Some(profile);
 
         self.decide(&before.withheld_routes(), |view, key, old| {
+            // The provider's address says nothing about a key that has its own.
+            let mut inferred = view.infer_server(key);
+            if let Some(url) = before.provider.config.get(&server_setting(key)) {
+                let mut own_server = view.server_with_routes(key, url, |_| true);
+                own_server.extend(old.cloned().unwrap_or_default());
+                inferred = view.intersection(&inferred, &own_server);
+            }
+
             // Follow the inference, unless that would turn a list of hosts into the vendor.
-            let inferred = view.infer_server(key);
             let Some(old) = old.filter(|old| inferred.is_vendor && !old.is_vendor) else {
                 return inferred;
             };
