@@ -140,6 +140,11 @@ impl Truth {
             return true;
         }
 
+        // Without a resource in the settings or in a route, a new key gets all of Azure's endpoints.
+        if is_at_azure && !key.is_introduced && self.home.is_none() && self.routes.is_empty() {
+            return true;
+        }
+
         // A key that was only stored belongs to its provider's server, or follows the other routes.
         let mut followed = self
             .home
