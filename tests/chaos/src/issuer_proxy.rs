@@ -59,7 +59,7 @@ impl IssuerProxies {
         let bind = |port: u16| StdListener::bind((Ipv4Addr::LOCALHOST, port));
         let mut listeners = Vec::new();
         match net {
-            // Each namespace has its own loopback, so every port is free.
+            // Each namespace has its own loopback, so all proxies can have the same port.
             Network::Namespaces(net) => {
                 for place in 0..places {
                     listeners.push(net.at(place, || bind(upstream.port()))?);

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use axum::http::{HeaderMap, StatusCode};
 use axum::{Router, routing};
+use evermint_harness::free_port;
 use evermint_proto::v1;
 use evermint_proto::v1::webhooks_client::WebhooksClient;
 use tokio::net::TcpListener;
@@ -33,7 +34,9 @@ impl App {
     /// # Errors
     /// If there is no port, or the cluster refuses the webhook.
     pub async fn start(world: &World) -> Result<Self, Error> {
-        let listener = TcpListener::bind("127.0.0.1:0").await?;
+        // The proxies need the same port in each replica's namespace. The replicas already run, so
+        // one of their connections may use a port that the kernel would choose here.
+        let listener = TcpListener::bind(("127.0.0.1", free_port())).await?;
         let address = listener.local_addr()?;
         let proxies = IssuerProxies::to(address, &world.net, world.places.len())?;
 
