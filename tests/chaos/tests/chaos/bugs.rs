@@ -94,6 +94,18 @@ fn copy(dir: &Path) -> io::Result<PathBuf> {
     }
 }
 
+/// Replaces a data directory by its earlier `copy`, but keeps the mint journal.
+///
+/// A replica whose log is blocked can still finish a mint whose ticket was committed. It syncs the
+/// journal before it sends, so a power cut would keep that entry. Without it, the replica would take
+/// the refresh token for unsent, and present it again.
+fn roll_back_except_journal(data_dir: &Path, copy: &Path) -> io::Result<()> {
+    fs::remove_dir_all(copy.join("journal"))?;
+    fs::rename(data_dir.join("journal"), copy.join("journal"))?;
+    fs::remove_dir_all(data_dir)?;
+    fs::rename(copy, data_dir)
+}
+
 /// Waits until a credential has a newer value.
 async fn minted(
     world: &Arc<World>,
@@ -127,7 +139,7 @@ async fn a_write_that_is_acknowledged_before_it_is_on_the_disk_is_caught() {
             .retry_until_done(create, WAIT_TIMEOUT, None)
             .await?;
         sleep(DEFECT_DURATION).await;
-        // Block all syncs from now on: the current files are what a power cut would leave.
+        // Block all syncs of the log from now on: its current files are what a power cut would leave.
         let hold = |place: &Place| {
             Armed::arm(&world, *place, Point::BeforeSync, FailpointAction::Hold, "")
         };
@@ -150,8 +162,7 @@ async fn a_write_that_is_acknowledged_before_it_is_on_the_disk_is_caught() {
         }
         drop(held);
         for (place, disk) in places().zip(disks) {
-            fs::remove_dir_all(&place.data_dir).map_err(|e| e.to_string())?;
-            fs::rename(disk, &place.data_dir).map_err(|e| e.to_string())?;
+            roll_back_except_journal(&place.data_dir, &disk).map_err(|e| e.to_string())?;
             place.start(&world.net);
         }
         world.wait_until_healthy(&members, WAIT_TIMEOUT).await
