@@ -230,13 +230,13 @@ async fn a_pipe_gets_the_output_and_stays_a_pipe() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failed_audit_export_leaves_no_file() {
     let env = TestEnv::start().await;
-    let token = fs::read_to_string(env.path().join("admin")).unwrap();
-    env.write("admin", "not-the-token-of-this-cluster");
-    let export = ["audit", "export", "--out=trail"];
-    assert_eq!(env.run(&export).code, Some(1));
+    // The replica follows the file `admin`, and would accept a token that is written there.
+    env.write("wrong", "not-the-token-of-this-cluster");
+    let refused = env.run(&["audit", "export", "--out=trail", "--token-file=wrong"]);
+    assert_eq!(refused.code, Some(1), "{refused:#?}");
+    assert!(!env.path().join("trail").exists());
 
-    env.write("admin", &token);
-    env.run_ok(&export);
+    env.run_ok(&["audit", "export", "--out=trail"]);
     env.stop().await;
 }
 
