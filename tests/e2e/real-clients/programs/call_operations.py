@@ -8,6 +8,7 @@ import faulthandler
 import inspect
 import json
 import os
+import ssl
 import sys
 import warnings
 from collections.abc import Iterator
@@ -108,6 +109,20 @@ def required_arguments(method):
     return {name: ARGUMENTS.get(name, "id-1") for name in required if name != "self"}
 
 
+def websocket_arguments(method):
+    """Makes a WebSocket use TLS 1.2, in which session tickets are part of the handshake.
+
+    In TLS 1.3 they follow it. The threaded client of `websockets` reads them while another thread writes the request to the same
+    connection, and then sometimes loses the request or hangs, with any server.
+    """
+    is_websocket = "websocket_connection_options" in inspect.signature(method).parameters
+    if not is_websocket or client.base_url.scheme != "https":
+        return {}
+    context = ssl.create_default_context()
+    context.maximum_version = ssl.TLSVersion.TLSv1_2
+    return {"websocket_connection_options": {"ssl": context}}
+
+
 def report(name, outcome):
     print(json.dumps([name, outcome]), flush=True)
     input()
@@ -119,7 +134,8 @@ for name, method in operations(client):
     # A library that hangs ends the program, with the stack of each thread.
     faulthandler.dump_traceback_later(120, exit=True)
     try:
-        result = method(**required_arguments(method) | FURTHER_ARGUMENTS.get(name.removeprefix("beta."), {}))
+        further = FURTHER_ARGUMENTS.get(name.removeprefix("beta."), {}) | websocket_arguments(method)
+        result = method(**required_arguments(method) | further)
         if isinstance(result, Iterator):
             next(result, None)
         elif type(result).__name__.endswith("Manager"):
