@@ -232,7 +232,7 @@ async fn a_failed_audit_export_leaves_no_file() {
     let env = TestEnv::start().await;
     // The replica follows the file `admin`, and would accept a token that is written there.
     env.write("wrong", "not-the-token-of-this-cluster");
-    let refused = env.run(&["audit", "export", "--out=trail", "--token-file=wrong"]);
+    let refused = env.run(&["audit", "export", "--out=trail", "--admin-token-file=wrong"]);
     assert_eq!(refused.code, Some(1), "{refused:#?}");
     assert!(!env.path().join("trail").exists());
 
