@@ -1,5 +1,9 @@
 //! Changes that give a key another value, another server, or both.
 
+mod environment;
+mod exports;
+mod stopped_routes;
+
 use std::collections::BTreeSet;
 
 use evermint_minter::CommandLine;
@@ -134,48 +138,6 @@ async fn a_file_commits_a_key_with_its_route_and_reports_both() {
             .clone()
     };
     assert_eq!(position_of("update-provider"), position_of("set-route"));
-    team.0.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_route_that_is_not_in_the_file_does_not_take_the_new_key_to_the_old_server() {
-    let team = Team::with_vendor().await;
-    let file = static_key("") + &route_to_gateway("corp");
-    let applied = team.apply(&file);
-    assert!(
-        applied.err.contains("route inference.local stops working"),
-        "{applied:#?}"
-    );
-
-    // Neither later changes nor an edit of that route bring it back.
-    team.ok(&format!(
-        "inference set corp --provider llm --model other --url {GATEWAY}"
-    ));
-    team.ok("provider update llm --credential SPARE_KEY=spare");
-    assert!(team.run(CHAT).err.contains("--url"));
-    assert_eq!(team.routes(), ["corp new llm.corp.example"]);
-    assert!(team.hosts_with("new").is_empty());
-    let bundle = team.ok("sandbox bundle box -o json").out;
-    assert!(
-        bundle.contains("belongs to another server than api.openai.com"),
-        "{bundle}"
-    );
-    for command in ["explain llm", "provider get llm", "doctor"] {
-        let shown = team.run(command).out;
-        assert!(
-            shown.contains("belongs to another server than api.openai.com"),
-            "{command}: {shown}"
-        );
-    }
-    let exported = team.ok("export");
-    assert!(
-        exported.err.contains("route inference.local does not work")
-            && exported.out.contains(r#"# - {"name":"inference.local""#),
-        "{exported:#?}"
-    );
-
-    team.ok(&format!("{CHAT} --url https://api.openai.com/v1"));
-    assert_eq!(team.routes().len(), 2);
     team.0.stop().await;
 }
 
@@ -424,50 +386,6 @@ async fn a_route_follows_when_the_only_key_is_exchanged_for_a_minted_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_key_from_the_environment_brings_its_server() {
-    let team = Team::start().await;
-    #[rustfmt::skip]
-    let rows = [
-        ("openai", "OPENAI_API_KEY=own OPENAI_API_BASE=https://corp.example/v1", "corp.example"),
-        ("anthropic", "ANTHROPIC_API_KEY=own ANTHROPIC_BASE_URL=https://corp.example", "corp.example"),
-        ("azure-openai", "AZURE_OPENAI_API_KEY=own AZURE_OPENAI_ENDPOINT=https://acme.openai.azure.com/", "acme."),
-        ("gitlab", "GITLAB_TOKEN=own GITLAB_HOST=https://corp.example", "corp.example"),
-        ("sentry", "SENTRY_AUTH_TOKEN=own SENTRY_URL=https://corp.example/", "corp.example"),
-        ("github", "GITHUB_TOKEN=own GITHUB_SERVER_URL=https://corp.example", "corp.example"),
-        ("github", "GH_TOKEN=own GH_HOST=acme.ghe.com", "acme.ghe.com"),
-        ("github", "GH_ENTERPRISE_TOKEN=own GH_HOST=corp.example", "corp.example"),
-        // gh does not send this token to an Enterprise Server.
-        ("github", "GH_TOKEN=own GH_HOST=corp.example", "github"),
-    ];
-    for (kind, variables, server) in rows {
-        team.ok(&format!(
-            "{variables} provider create llm --type {kind} --from-existing"
-        ));
-        team.ok("sandbox create box --provider llm");
-        let hosts = team.hosts_with("own");
-        assert!(
-            !hosts.is_empty() && hosts.iter().all(|host| host.contains(server)),
-            "{variables}: {hosts:?}"
-        );
-        team.ok("sandbox delete box");
-        team.ok("provider delete llm --yes");
-    }
-
-    team.create("--type openai --credential OPENAI_API_KEY=old");
-    team.ok(CHAT);
-    team.ok(&format!(
-        "OPENAI_API_KEY=new OPENAI_BASE_URL={GATEWAY} provider update llm --from-existing"
-    ));
-    assert_eq!(team.routes(), ["inference.local new llm.corp.example"]);
-    let unsure = team.ok("OPENAI_API_KEY=newer provider update llm --from-existing");
-    assert!(
-        unsure.err.contains("$OPENAI_BASE_URL is not set"),
-        "{unsure:#?}"
-    );
-    team.0.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn a_github_app_keeps_its_key_for_another_installation_but_not_for_another_server() {
     let team = Team::start().await;
     let account = team
@@ -530,20 +448,6 @@ async fn the_vendors_new_key_does_not_go_to_the_gateway_of_a_route() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_key_from_the_environment_without_a_server_gets_a_warning_about_the_gateway_of_a_route() {
-    let team = Team::with_vendor().await;
-    let update = "OPENAI_API_KEY=new provider update llm --from-existing";
-    assert!(!team.ok(update).err.contains("warning"));
-
-    team.ok(&format!("{CHAT} --url {GATEWAY}"));
-    let updated = team.ok(update);
-    assert!(
-        updated.err.contains("llm.corp.example") && updated.err.contains("may be the vendor's"),
-        "{updated:#?}"
-    );
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn a_key_for_a_region_of_openrouter_stays_in_that_region() {
     for (settings, hosts) in [
         (
@@ -570,84 +474,6 @@ async fn a_key_for_a_region_of_openrouter_stays_in_that_region() {
         };
         assert_eq!(team.routes(), [format!("inference.local key {host}")]);
     }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn each_variable_in_which_an_sdk_expects_a_gateway_keeps_the_key_from_the_vendor() {
-    let team = Team::start().await;
-    // The variables are from the source of LiteLLM 1.115, openai 3.77, anthropic 2.25 and
-    // python-gitlab 9.1.
-    #[rustfmt::skip]
-    let rows = [
-        ("anthropic", "ANTHROPIC_AUTH_TOKEN", "ANTHROPIC_BASE_URL"),
-        ("nvidia", "NVIDIA_API_KEY", "NVIDIA_NIM_API_BASE"),
-        ("huggingface", "HF_TOKEN", "HUGGINGFACE_API_BASE"),
-        ("ibm-watsonx", "WATSONX_TOKEN", "WATSONX_API_BASE"),
-        ("aws-bedrock", "AWS_BEARER_TOKEN_BEDROCK", "AWS_BEDROCK_RUNTIME_ENDPOINT"),
-        ("aws-bedrock", "AWS_BEARER_TOKEN_BEDROCK", "AWS_BEDROCK_BASE_URL"),
-        ("aws-bedrock", "AWS_BEARER_TOKEN_BEDROCK", "ANTHROPIC_BEDROCK_MANTLE_BASE_URL"),
-        ("gitlab", "GITLAB_TOKEN", "GITLAB_URL"),
-    ];
-    for (n, (kind, key, variable)) in rows.into_iter().enumerate() {
-        let created = team.ok(&format!(
-            "{key}=own {variable}={GATEWAY} provider create p{n} --type {kind} --from-existing -o json"
-        ));
-        let created: Value = serde_json::from_str(&created.out).unwrap();
-        let hosts = &created["provider"]["credentials"][0]["destinations"];
-        let mut all = hosts.as_array().unwrap().iter();
-        assert!(
-            all.all(|host| host.as_str().unwrap().starts_with("llm.corp.example:")),
-            "{variable}: {hosts}"
-        );
-    }
-    team.0.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn an_imported_base_url_of_openai_gains_no_version() {
-    let team = Team::start().await;
-    let url = "https://llm.corp.example/serving-endpoints";
-    team.ok(&format!(
-        "OPENAI_API_KEY=own OPENAI_BASE_URL={url} provider create llm --type openai --from-existing"
-    ));
-    team.ok("sandbox create box --provider llm");
-
-    let bundle = team.0.json(&["sandbox", "bundle", "box"]);
-    let mut variables = bundle["plain"].as_array().unwrap().iter();
-    let base_url = variables.find(|variable| variable["key"] == "OPENAI_BASE_URL");
-    assert_eq!(base_url.unwrap()["value"], url);
-    team.0.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_key_beside_a_plain_http_url_is_imported_but_kept_from_the_vendor() {
-    let team = Team::start().await;
-    let variables = "OPENAI_API_KEY=own OPENAI_BASE_URL=http://litellm.internal:4000/v1";
-    for command in ["create llm --type openai", "update llm"] {
-        let imported = team.ok(&format!("{variables} provider {command} --from-existing"));
-        assert!(
-            imported.err.contains("routes.allow_http_networks"),
-            "{imported:#?}"
-        );
-    }
-    team.ok("sandbox create box --provider llm");
-    assert_eq!(team.hosts_with("own"), BTreeSet::new());
-    team.0.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_further_key_from_the_environment_does_not_take_the_first_one_to_its_gateway() {
-    let team = Team::start().await;
-    team.create("--type anthropic --credential ANTHROPIC_API_KEY=old");
-    team.ok(&format!(
-        "ANTHROPIC_AUTH_TOKEN=new ANTHROPIC_BASE_URL={GATEWAY} provider update llm --from-existing"
-    ));
-    assert_eq!(
-        Vec::from_iter(team.hosts_with("old")),
-        ["api.anthropic.com"]
-    );
-    assert_eq!(team.hosts_with("new"), BTreeSet::new());
-    team.0.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -757,22 +583,6 @@ async fn two_credentials_get_a_new_source_and_a_new_server_in_one_change() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_export_does_not_confirm_the_guessed_key_of_a_route() {
-    let team = Team::with_vendor().await;
-    team.ok("provider update llm --credential OTHER_KEY=other");
-    team.ok(&format!(
-        "inference set corp --provider llm --model m --url {GATEWAY}"
-    ));
-
-    let exported = team.ok("export");
-    assert!(exported.err.contains("which is a guess"), "{exported:#?}");
-    assert!(!exported.out.contains("credential_key: "), "{exported:#?}");
-    team.0.write("file.yaml", &exported.out);
-    team.ok("diff -f file.yaml");
-    team.0.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn a_key_that_comes_with_the_first_resource_leaves_the_host_of_an_old_route() {
     let team = Team::start().await;
     team.create("--type azure-openai --credential AZURE_OPENAI_API_KEY=old --config resource=west");
@@ -868,123 +678,6 @@ async fn a_rotation_keeps_both_the_api_host_and_the_base_url() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_file_with_the_present_key_and_its_server_restores_a_second_route() {
-    let team = Team::start().await;
-    let routes = format!(
-        "routes: [{{provider: llm, model: m}}, {{name: corp, provider: llm, model: m, url: '{GATEWAY}'}}]\n"
-    );
-    let file = static_key(", config: {base_url: 'https://eu.corp.example/v1'}") + &routes;
-    let update =
-        "provider update llm --credential OPENAI_API_KEY=new --config server.OPENAI_API_KEY";
-    team.apply(&file);
-    team.ok("sandbox create box --provider llm");
-    let both = team.routes();
-
-    team.ok(&format!("{update}=https://eu.corp.example/v1"));
-    team.apply(&routes);
-    assert_eq!(team.routes(), ["inference.local new eu.corp.example"]);
-
-    let applied = team.apply(&file);
-    assert!(
-        applied.out.contains("may also be sent to llm.corp.example"),
-        "{applied:#?}"
-    );
-    assert_eq!(team.routes(), both);
-    team.ok("diff -f file.yaml");
-
-    // A file that lacks the key's server may have been written for another key.
-    team.ok(&format!("{update}=https://api.openai.com/v1"));
-    team.apply(&(static_key("") + &route_to_gateway("corp")));
-    assert!(!team.routes().contains(&both[0]));
-    team.0.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn an_export_applies_although_the_setting_for_a_server_names_a_second_route() {
-    let team = Team::start().await;
-    team.create(&format!(
-        "--type openai --credential OPENAI_API_KEY=old --config server.OPENAI_API_KEY={GATEWAY}"
-    ));
-    let routes = format!(
-        "routes: [{{provider: llm, model: m}}, {{name: corp, provider: llm, model: m, url: '{GATEWAY}'}}]\n"
-    );
-    team.apply(&(static_key(", config: {base_url: 'https://eu.corp.example/v1'}") + &routes));
-    assert_eq!(team.routes().len(), 2);
-
-    team.0.write("file.yaml", &team.ok("export").out);
-    team.ok("LLM_OPENAI_API_KEY=new apply -f file.yaml --workspace elsewhere");
-    team.0.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn the_header_key_of_a_deleted_route_does_not_follow_the_base_url_to_the_vendor() {
-    const VENDOR: &str = "https://api.openai.com/v1";
-    let team = Team::start().await;
-    team.create(&format!(
-        "--type openai --credential OPENAI_API_KEY=old --credential TEAM_KEY=team --config base_url={GATEWAY}"
-    ));
-    team.ok(&format!(
-        "{CHAT} --url {GATEWAY} --header x-team:{{TEAM_KEY}}"
-    ));
-
-    let update = "provider update llm --credential OPENAI_API_KEY=new --config";
-    team.ok(&format!("{update} server.OPENAI_API_KEY={VENDOR}"));
-    team.ok("inference delete inference.local");
-    team.ok(&format!("{update} base_url={VENDOR}"));
-    assert_eq!(team.hosts_with("team"), BTreeSet::new());
-    team.0.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn the_header_key_of_a_stopped_route_to_the_vendor_stays_there() {
-    let team = Team::start().await;
-    team.create("--type openai --credential OPENAI_API_KEY=old --credential TEAM_KEY=team");
-    team.ok(&format!("{CHAT} --header x-team:{{TEAM_KEY}}"));
-    team.ok(&format!(
-        "provider update llm --credential OPENAI_API_KEY=new --config server.OPENAI_API_KEY={GATEWAY}"
-    ));
-    team.ok(&format!(
-        "inference set corp --provider llm --model m --url {GATEWAY}"
-    ));
-    assert!(team.hosts_with("team").contains("api.openai.com"));
-    team.0.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn an_export_applies_although_routes_name_a_removed_credential() {
-    let team = Team::start().await;
-    team.create("--type openai --credential OPENAI_API_KEY=old --credential TEAM_KEY=team");
-    team.ok(&format!("{CHAT} --header x-team:{{TEAM_KEY}}"));
-    team.ok("inference set own --provider llm --model m --credential-key TEAM_KEY");
-    team.apply(&static_key(""));
-
-    let exported = team.ok("export");
-    for part in ["without its header x-team", "route own does not work"] {
-        assert!(exported.err.contains(part), "{part}: {exported:#?}");
-    }
-    team.0.write("file.yaml", &exported.out);
-    team.ok("LLM_OPENAI_API_KEY=new apply -f file.yaml --workspace elsewhere");
-    team.0.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn an_export_without_its_stopped_route_gives_the_vendor_no_further_key() {
-    let team = Team::start().await;
-    team.create("--type openai --credential OPENAI_API_KEY=old --credential SPARE_KEY=spare");
-    team.ok(&format!("{CHAT} --url {GATEWAY}"));
-    team.ok("provider update llm --credential OPENAI_API_KEY=new --config server.OPENAI_API_KEY=https://api.openai.com/v1");
-
-    team.0.write("file.yaml", &team.ok("export").out);
-    team.ok("sandbox delete box");
-    team.ok("inference delete inference.local");
-    team.ok("provider delete llm --yes");
-    team.ok("LLM_OPENAI_API_KEY=new LLM_SPARE_KEY=spare apply -f file.yaml");
-    assert!(team.hosts_with("new").contains("api.openai.com"));
-    assert_eq!(team.hosts_with("spare"), BTreeSet::new());
-    team.0.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn a_rotation_that_repeats_its_resource_stops_no_route() {
     let url = |name| format!("https://{name}.openai.azure.com/openai/v1");
     let team = Team::start().await;
@@ -1008,81 +701,5 @@ async fn a_rotation_that_repeats_its_resource_stops_no_route() {
             "west new west.openai.azure.com"
         ]
     );
-    team.0.stop().await;
-}
-
-/// The route to the gateway has stopped, because its key was replaced by the vendor's.
-async fn after_a_fallback() -> (Team, String) {
-    let team = Team::start().await;
-    team.create("--type openai --credential OPENAI_API_KEY=old");
-    team.ok(&format!("{CHAT} --url {GATEWAY}"));
-    let export = team.ok("export").out;
-    team.ok("provider update llm --credential OPENAI_API_KEY=vendors \
-         --config server.OPENAI_API_KEY=https://api.openai.com/v1");
-    (team, export)
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_file_that_changes_only_the_model_leaves_a_route_stopped() {
-    let (team, export) = after_a_fallback().await;
-    let only_route = format!("routes: [{{provider: llm, model: m3, url: '{GATEWAY}'}}]");
-
-    for (model, file) in [
-        ("m2", export.replace("model: m", "model: m2")),
-        ("m3", only_route),
-    ] {
-        let applied = team.apply(&file).succeeds();
-        assert!(applied.err.contains("does not work"), "{applied:#?}");
-        assert!(team.ok("inference get").out.contains(model));
-        assert!(!team.hosts_with("vendors").contains("llm.corp.example"));
-        assert!(team.routes().is_empty());
-    }
-    team.0.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_stopped_route_that_is_set_again_takes_the_key_of_its_server() {
-    let (team, _) = after_a_fallback().await;
-    team.ok(&format!(
-        "provider update llm --credential CORP=corps --config server.CORP={GATEWAY}"
-    ));
-
-    team.ok(&format!("{CHAT} --url {GATEWAY}"));
-    assert_eq!(team.routes(), ["inference.local corps llm.corp.example"]);
-    team.0.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_route_that_takes_a_key_from_its_named_server_gets_a_warning() {
-    let (team, export) = after_a_fallback().await;
-    let set = team.ok(&format!("{CHAT} --url {GATEWAY}"));
-    assert!(set.err.contains("came with another server"), "{set:#?}");
-
-    team.ok(&format!("{CHAT} --url https://api.openai.com/v1"));
-    let applied = team.apply(&export).succeeds();
-    assert!(applied.err.contains("names api.openai.com"), "{applied:#?}");
-    team.0.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn the_advice_for_a_file_without_a_url_does_not_give_the_old_key_to_the_vendor() {
-    let team = Team::start().await;
-    team.create("--type openai --credential OPENAI_API_KEY=old");
-    team.ok(&format!("{CHAT} --url {GATEWAY}"));
-    let file = |url| {
-        format!(
-            "{}routes: [{{provider: llm, model: m, {url}}}]",
-            static_key("")
-        )
-    };
-
-    let url = "url: https://api.openai.com";
-    let refused = team.apply(&file(""));
-    assert_eq!(refused.code, Some(2));
-    assert!(refused.err.contains(url), "{refused:#?}");
-    assert!(!refused.err.contains("allow_vendor_hosts"), "{refused:#?}");
-
-    team.apply(&file(url)).succeeds();
-    assert_eq!(team.routes(), ["inference.local new api.openai.com"]);
     team.0.stop().await;
 }

@@ -1,0 +1,143 @@
+//! Keys that `--from-existing` imports together with their server.
+
+use std::collections::BTreeSet;
+
+use serde_json::Value;
+
+use super::{CHAT, GATEWAY, Team};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_key_from_the_environment_brings_its_server() {
+    let team = Team::start().await;
+    #[rustfmt::skip]
+    let rows = [
+        ("openai", "OPENAI_API_KEY=own OPENAI_API_BASE=https://corp.example/v1", "corp.example"),
+        ("anthropic", "ANTHROPIC_API_KEY=own ANTHROPIC_BASE_URL=https://corp.example", "corp.example"),
+        ("azure-openai", "AZURE_OPENAI_API_KEY=own AZURE_OPENAI_ENDPOINT=https://acme.openai.azure.com/", "acme."),
+        ("gitlab", "GITLAB_TOKEN=own GITLAB_HOST=https://corp.example", "corp.example"),
+        ("sentry", "SENTRY_AUTH_TOKEN=own SENTRY_URL=https://corp.example/", "corp.example"),
+        ("github", "GITHUB_TOKEN=own GITHUB_SERVER_URL=https://corp.example", "corp.example"),
+        ("github", "GH_TOKEN=own GH_HOST=acme.ghe.com", "acme.ghe.com"),
+        ("github", "GH_ENTERPRISE_TOKEN=own GH_HOST=corp.example", "corp.example"),
+        // gh does not send this token to an Enterprise Server.
+        ("github", "GH_TOKEN=own GH_HOST=corp.example", "github"),
+    ];
+    for (kind, variables, server) in rows {
+        team.ok(&format!(
+            "{variables} provider create llm --type {kind} --from-existing"
+        ));
+        team.ok("sandbox create box --provider llm");
+        let hosts = team.hosts_with("own");
+        assert!(
+            !hosts.is_empty() && hosts.iter().all(|host| host.contains(server)),
+            "{variables}: {hosts:?}"
+        );
+        team.ok("sandbox delete box");
+        team.ok("provider delete llm --yes");
+    }
+
+    team.create("--type openai --credential OPENAI_API_KEY=old");
+    team.ok(CHAT);
+    team.ok(&format!(
+        "OPENAI_API_KEY=new OPENAI_BASE_URL={GATEWAY} provider update llm --from-existing"
+    ));
+    assert_eq!(team.routes(), ["inference.local new llm.corp.example"]);
+    let unsure = team.ok("OPENAI_API_KEY=newer provider update llm --from-existing");
+    assert!(
+        unsure.err.contains("$OPENAI_BASE_URL is not set"),
+        "{unsure:#?}"
+    );
+    team.0.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_key_from_the_environment_without_a_server_gets_a_warning_about_the_gateway_of_a_route() {
+    let team = Team::with_vendor().await;
+    let update = "OPENAI_API_KEY=new provider update llm --from-existing";
+    assert!(!team.ok(update).err.contains("warning"));
+
+    team.ok(&format!("{CHAT} --url {GATEWAY}"));
+    let updated = team.ok(update);
+    assert!(
+        updated.err.contains("llm.corp.example") && updated.err.contains("may be the vendor's"),
+        "{updated:#?}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_variable_in_which_an_sdk_expects_a_gateway_keeps_the_key_from_the_vendor() {
+    let team = Team::start().await;
+    // The variables are from the source of LiteLLM 1.115, openai 3.77, anthropic 2.25 and
+    // python-gitlab 9.1.
+    #[rustfmt::skip]
+    let rows = [
+        ("anthropic", "ANTHROPIC_AUTH_TOKEN", "ANTHROPIC_BASE_URL"),
+        ("nvidia", "NVIDIA_API_KEY", "NVIDIA_NIM_API_BASE"),
+        ("huggingface", "HF_TOKEN", "HUGGINGFACE_API_BASE"),
+        ("ibm-watsonx", "WATSONX_TOKEN", "WATSONX_API_BASE"),
+        ("aws-bedrock", "AWS_BEARER_TOKEN_BEDROCK", "AWS_BEDROCK_RUNTIME_ENDPOINT"),
+        ("aws-bedrock", "AWS_BEARER_TOKEN_BEDROCK", "AWS_BEDROCK_BASE_URL"),
+        ("aws-bedrock", "AWS_BEARER_TOKEN_BEDROCK", "ANTHROPIC_BEDROCK_MANTLE_BASE_URL"),
+        ("gitlab", "GITLAB_TOKEN", "GITLAB_URL"),
+    ];
+    for (n, (kind, key, variable)) in rows.into_iter().enumerate() {
+        let created = team.ok(&format!(
+            "{key}=own {variable}={GATEWAY} provider create p{n} --type {kind} --from-existing -o json"
+        ));
+        let created: Value = serde_json::from_str(&created.out).unwrap();
+        let hosts = &created["provider"]["credentials"][0]["destinations"];
+        let mut all = hosts.as_array().unwrap().iter();
+        assert!(
+            all.all(|host| host.as_str().unwrap().starts_with("llm.corp.example:")),
+            "{variable}: {hosts}"
+        );
+    }
+    team.0.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_imported_base_url_of_openai_gains_no_version() {
+    let team = Team::start().await;
+    let url = "https://llm.corp.example/serving-endpoints";
+    team.ok(&format!(
+        "OPENAI_API_KEY=own OPENAI_BASE_URL={url} provider create llm --type openai --from-existing"
+    ));
+    team.ok("sandbox create box --provider llm");
+
+    let bundle = team.0.json(&["sandbox", "bundle", "box"]);
+    let mut variables = bundle["plain"].as_array().unwrap().iter();
+    let base_url = variables.find(|variable| variable["key"] == "OPENAI_BASE_URL");
+    assert_eq!(base_url.unwrap()["value"], url);
+    team.0.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_key_beside_a_plain_http_url_is_imported_but_kept_from_the_vendor() {
+    let team = Team::start().await;
+    let variables = "OPENAI_API_KEY=own OPENAI_BASE_URL=http://litellm.internal:4000/v1";
+    for command in ["create llm --type openai", "update llm"] {
+        let imported = team.ok(&format!("{variables} provider {command} --from-existing"));
+        assert!(
+            imported.err.contains("routes.allow_http_networks"),
+            "{imported:#?}"
+        );
+    }
+    team.ok("sandbox create box --provider llm");
+    assert_eq!(team.hosts_with("own"), BTreeSet::new());
+    team.0.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_further_key_from_the_environment_does_not_take_the_first_one_to_its_gateway() {
+    let team = Team::start().await;
+    team.create("--type anthropic --credential ANTHROPIC_API_KEY=old");
+    team.ok(&format!(
+        "ANTHROPIC_AUTH_TOKEN=new ANTHROPIC_BASE_URL={GATEWAY} provider update llm --from-existing"
+    ));
+    assert_eq!(
+        Vec::from_iter(team.hosts_with("old")),
+        ["api.anthropic.com"]
+    );
+    assert_eq!(team.hosts_with("new"), BTreeSet::new());
+    team.0.stop().await;
+}

@@ -1,0 +1,72 @@
+//! Exports give each key the same hosts in another cluster.
+
+use std::collections::BTreeSet;
+
+use super::{CHAT, GATEWAY, Team, static_key};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_export_does_not_confirm_the_guessed_key_of_a_route() {
+    let team = Team::with_vendor().await;
+    team.ok("provider update llm --credential OTHER_KEY=other");
+    team.ok(&format!(
+        "inference set corp --provider llm --model m --url {GATEWAY}"
+    ));
+
+    let exported = team.ok("export");
+    assert!(exported.err.contains("which is a guess"), "{exported:#?}");
+    assert!(!exported.out.contains("credential_key: "), "{exported:#?}");
+    team.0.write("file.yaml", &exported.out);
+    team.ok("diff -f file.yaml");
+    team.0.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_export_applies_although_the_setting_for_a_server_names_a_second_route() {
+    let team = Team::start().await;
+    team.create(&format!(
+        "--type openai --credential OPENAI_API_KEY=old --config server.OPENAI_API_KEY={GATEWAY}"
+    ));
+    let routes = format!(
+        "routes: [{{provider: llm, model: m}}, {{name: corp, provider: llm, model: m, url: '{GATEWAY}'}}]\n"
+    );
+    team.apply(&(static_key(", config: {base_url: 'https://eu.corp.example/v1'}") + &routes));
+    assert_eq!(team.routes().len(), 2);
+
+    team.0.write("file.yaml", &team.ok("export").out);
+    team.ok("LLM_OPENAI_API_KEY=new apply -f file.yaml --workspace elsewhere");
+    team.0.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_export_applies_although_routes_name_a_removed_credential() {
+    let team = Team::start().await;
+    team.create("--type openai --credential OPENAI_API_KEY=old --credential TEAM_KEY=team");
+    team.ok(&format!("{CHAT} --header x-team:{{TEAM_KEY}}"));
+    team.ok("inference set own --provider llm --model m --credential-key TEAM_KEY");
+    team.apply(&static_key(""));
+
+    let exported = team.ok("export");
+    for part in ["without its header x-team", "route own does not work"] {
+        assert!(exported.err.contains(part), "{part}: {exported:#?}");
+    }
+    team.0.write("file.yaml", &exported.out);
+    team.ok("LLM_OPENAI_API_KEY=new apply -f file.yaml --workspace elsewhere");
+    team.0.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_export_without_its_stopped_route_gives_the_vendor_no_further_key() {
+    let team = Team::start().await;
+    team.create("--type openai --credential OPENAI_API_KEY=old --credential SPARE_KEY=spare");
+    team.ok(&format!("{CHAT} --url {GATEWAY}"));
+    team.ok("provider update llm --credential OPENAI_API_KEY=new --config server.OPENAI_API_KEY=https://api.openai.com/v1");
+
+    team.0.write("file.yaml", &team.ok("export").out);
+    team.ok("sandbox delete box");
+    team.ok("inference delete inference.local");
+    team.ok("provider delete llm --yes");
+    team.ok("LLM_OPENAI_API_KEY=new LLM_SPARE_KEY=spare apply -f file.yaml");
+    assert!(team.hosts_with("new").contains("api.openai.com"));
+    assert_eq!(team.hosts_with("spare"), BTreeSet::new());
+    team.0.stop().await;
+}

@@ -1,0 +1,189 @@
+//! Routes that have stopped because their key was replaced by that of another server.
+
+use std::collections::BTreeSet;
+
+use super::{CHAT, GATEWAY, Team, route_to_gateway, static_key};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_route_that_is_not_in_the_file_does_not_take_the_new_key_to_the_old_server() {
+    let team = Team::with_vendor().await;
+    let file = static_key("") + &route_to_gateway("corp");
+    let applied = team.apply(&file);
+    assert!(
+        applied.err.contains("route inference.local stops working"),
+        "{applied:#?}"
+    );
+
+    // Neither later changes nor an edit of that route bring it back.
+    team.ok(&format!(
+        "inference set corp --provider llm --model other --url {GATEWAY}"
+    ));
+    team.ok("provider update llm --credential SPARE_KEY=spare");
+    assert!(team.run(CHAT).err.contains("--url"));
+    assert_eq!(team.routes(), ["corp new llm.corp.example"]);
+    assert!(team.hosts_with("new").is_empty());
+    let bundle = team.ok("sandbox bundle box -o json").out;
+    assert!(
+        bundle.contains("belongs to another server than api.openai.com"),
+        "{bundle}"
+    );
+    for command in ["explain llm", "provider get llm", "doctor"] {
+        let shown = team.run(command).out;
+        assert!(
+            shown.contains("belongs to another server than api.openai.com"),
+            "{command}: {shown}"
+        );
+    }
+    let exported = team.ok("export");
+    assert!(
+        exported.err.contains("route inference.local does not work")
+            && exported.out.contains(r#"# - {"name":"inference.local""#),
+        "{exported:#?}"
+    );
+
+    team.ok(&format!("{CHAT} --url https://api.openai.com/v1"));
+    assert_eq!(team.routes().len(), 2);
+    team.0.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_file_with_the_present_key_and_its_server_restores_a_second_route() {
+    let team = Team::start().await;
+    let routes = format!(
+        "routes: [{{provider: llm, model: m}}, {{name: corp, provider: llm, model: m, url: '{GATEWAY}'}}]\n"
+    );
+    let file = static_key(", config: {base_url: 'https://eu.corp.example/v1'}") + &routes;
+    let update =
+        "provider update llm --credential OPENAI_API_KEY=new --config server.OPENAI_API_KEY";
+    team.apply(&file);
+    team.ok("sandbox create box --provider llm");
+    let both = team.routes();
+
+    team.ok(&format!("{update}=https://eu.corp.example/v1"));
+    team.apply(&routes);
+    assert_eq!(team.routes(), ["inference.local new eu.corp.example"]);
+
+    let applied = team.apply(&file);
+    assert!(
+        applied.out.contains("may also be sent to llm.corp.example"),
+        "{applied:#?}"
+    );
+    assert_eq!(team.routes(), both);
+    team.ok("diff -f file.yaml");
+
+    // A file that lacks the key's server may have been written for another key.
+    team.ok(&format!("{update}=https://api.openai.com/v1"));
+    team.apply(&(static_key("") + &route_to_gateway("corp")));
+    assert!(!team.routes().contains(&both[0]));
+    team.0.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_header_key_of_a_deleted_route_does_not_follow_the_base_url_to_the_vendor() {
+    const VENDOR: &str = "https://api.openai.com/v1";
+    let team = Team::start().await;
+    team.create(&format!(
+        "--type openai --credential OPENAI_API_KEY=old --credential TEAM_KEY=team --config base_url={GATEWAY}"
+    ));
+    team.ok(&format!(
+        "{CHAT} --url {GATEWAY} --header x-team:{{TEAM_KEY}}"
+    ));
+
+    let update = "provider update llm --credential OPENAI_API_KEY=new --config";
+    team.ok(&format!("{update} server.OPENAI_API_KEY={VENDOR}"));
+    team.ok("inference delete inference.local");
+    team.ok(&format!("{update} base_url={VENDOR}"));
+    assert_eq!(team.hosts_with("team"), BTreeSet::new());
+    team.0.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_header_key_of_a_stopped_route_to_the_vendor_stays_there() {
+    let team = Team::start().await;
+    team.create("--type openai --credential OPENAI_API_KEY=old --credential TEAM_KEY=team");
+    team.ok(&format!("{CHAT} --header x-team:{{TEAM_KEY}}"));
+    team.ok(&format!(
+        "provider update llm --credential OPENAI_API_KEY=new --config server.OPENAI_API_KEY={GATEWAY}"
+    ));
+    team.ok(&format!(
+        "inference set corp --provider llm --model m --url {GATEWAY}"
+    ));
+    assert!(team.hosts_with("team").contains("api.openai.com"));
+    team.0.stop().await;
+}
+
+/// The route to the gateway has stopped, because its key was replaced by the vendor's.
+async fn after_a_fallback() -> (Team, String) {
+    let team = Team::start().await;
+    team.create("--type openai --credential OPENAI_API_KEY=old");
+    team.ok(&format!("{CHAT} --url {GATEWAY}"));
+    let export = team.ok("export").out;
+    team.ok("provider update llm --credential OPENAI_API_KEY=vendors \
+         --config server.OPENAI_API_KEY=https://api.openai.com/v1");
+    (team, export)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_file_that_changes_only_the_model_leaves_a_route_stopped() {
+    let (team, export) = after_a_fallback().await;
+    let only_route = format!("routes: [{{provider: llm, model: m3, url: '{GATEWAY}'}}]");
+
+    for (model, file) in [
+        ("m2", export.replace("model: m", "model: m2")),
+        ("m3", only_route),
+    ] {
+        let applied = team.apply(&file).succeeds();
+        assert!(applied.err.contains("does not work"), "{applied:#?}");
+        assert!(team.ok("inference get").out.contains(model));
+        assert!(!team.hosts_with("vendors").contains("llm.corp.example"));
+        assert!(team.routes().is_empty());
+    }
+    team.0.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stopped_route_that_is_set_again_takes_the_key_of_its_server() {
+    let (team, _) = after_a_fallback().await;
+    team.ok(&format!(
+        "provider update llm --credential CORP=corps --config server.CORP={GATEWAY}"
+    ));
+
+    team.ok(&format!("{CHAT} --url {GATEWAY}"));
+    assert_eq!(team.routes(), ["inference.local corps llm.corp.example"]);
+    team.0.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_route_that_takes_a_key_from_its_named_server_gets_a_warning() {
+    let (team, export) = after_a_fallback().await;
+    let set = team.ok(&format!("{CHAT} --url {GATEWAY}"));
+    assert!(set.err.contains("came with another server"), "{set:#?}");
+
+    team.ok(&format!("{CHAT} --url https://api.openai.com/v1"));
+    let applied = team.apply(&export).succeeds();
+    assert!(applied.err.contains("names api.openai.com"), "{applied:#?}");
+    team.0.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_advice_for_a_file_without_a_url_does_not_give_the_old_key_to_the_vendor() {
+    let team = Team::start().await;
+    team.create("--type openai --credential OPENAI_API_KEY=old");
+    team.ok(&format!("{CHAT} --url {GATEWAY}"));
+    let file = |url| {
+        format!(
+            "{}routes: [{{provider: llm, model: m, {url}}}]",
+            static_key("")
+        )
+    };
+
+    let url = "url: https://api.openai.com";
+    let refused = team.apply(&file(""));
+    assert_eq!(refused.code, Some(2));
+    assert!(refused.err.contains(url), "{refused:#?}");
+    assert!(!refused.err.contains("allow_vendor_hosts"), "{refused:#?}");
+
+    team.apply(&file(url)).succeeds();
+    assert_eq!(team.routes(), ["inference.local new api.openai.com"]);
+    team.0.stop().await;
+}
