@@ -9,13 +9,11 @@
 
 use evermint_core::command::{Command, Kind, Refusal, SetRoute};
 use evermint_core::destinations::{
-    ALLOW_VENDOR_HOSTS, Choice, Draft, NoChoice, ProviderDestinations, Supplied, server_setting,
+    ALLOW_VENDOR_HOSTS, Choice, Draft, ForeignHost, NoChoice, ProviderDestinations, Supplied,
 };
 use evermint_core::id::{CredentialKey, Name, Position, Workspace};
 use evermint_core::network::IpNetwork;
-use evermint_core::origin::Origin;
 use evermint_core::profile::Auth;
-use evermint_core::profile::route::NoUpstream;
 use evermint_core::provider::{Provider, Route};
 use evermint_core::suggest;
 use evermint_core::upstream::RouteUpstream;
@@ -95,16 +93,11 @@ impl NewRoute {
             set: String::new(),
         };
 
-        let is_stopped_here = destinations.conflict_of(&self.name).is_some()
-            && old.is_some_and(|old| old.upstream == route.upstream);
-
         let mut planned = PlannedRoute::default();
         if route.credential.is_none() {
             route.credential = match destinations.choose_credential(&route) {
-                Ok(Choice::Kept(key))
-                    if is_stopped_here && !self.is_declared && route.upstream.url.is_some() =>
-                {
-                    Some(self.restart_with(key, &route, draft, &mut planned)?)
+                Ok(Choice::Kept(key)) if self.restarts(&key, &route, old, &destinations) => {
+                    Some(self.restart_with(key, &route, draft)?)
                 }
                 Ok(choice) => self.accept(choice, &route, old, provider, &mut planned)?,
                 Err(NoChoice::Empty) => None,
@@ -143,48 +136,64 @@ impl NewRoute {
         }
 
         // A route that a file only repeats says nothing new about the server of an unchanged value.
-        // Nor does one in which it changes only the model or the limits.
-        if !(self.is_declared && old.is_some_and(|old| is_same(old, &route))) {
-            planned.stays_stopped = self.is_declared
-                && is_stopped_here
-                && old.is_some_and(|old| old.token(provider) == route.token(provider));
-            if self.is_declared && old.is_some_and(|old| old.upstream.url != route.upstream.url) {
-                planned
-                    .warnings
-                    .extend(contradiction(&route, provider, supplied));
-            }
-            planned.route = Some(route);
+        if self.is_declared && old.is_some_and(|old| is_same(old, &route)) {
+            return Ok(planned);
         }
+
+        let conflicts = repeated_conflicts(&route, old, &destinations);
+        if self.is_declared {
+            // Nor does a stopped one that stays at its host, whatever else the file changes.
+            planned.stays_stopped = (conflicts.iter()).any(|at| !supplied.values.contains(&at.key));
+            if !(planned.stays_stopped || planned.is_doubtful) {
+                let warnings = contradictions(&route, &destinations, supplied);
+                planned.warnings.extend(warnings);
+            }
+        } else {
+            let is_confirmed = |at: &&ForeignHost| self.credential.as_ref() == Some(&at.key);
+            for ForeignHost { key, host } in conflicts.iter().filter(|at| !is_confirmed(at)) {
+                planned.warnings.push(format!(
+                    "{key} came with another server, and now goes to {host} too; if it is not \
+                     valid there, delete route {} and replace the key",
+                    self.name
+                ));
+            }
+        }
+        planned.route = Some(route);
         Ok(planned)
     }
 
-    /// The credential for a stopped route that a command sets again with the same URL, and without
-    /// naming one. Its present credential is `key`.
+    /// Whether a command sets a route again at the host at which it has stopped because of `key`.
+    fn restarts(
+        &self,
+        key: &CredentialKey,
+        route: &Route,
+        old: Option<&Route>,
+        destinations: &ProviderDestinations<'_>,
+    ) -> bool {
+        let with_key = Route {
+            credential: Some(key.clone()),
+            ..route.clone()
+        };
+        let conflicts = repeated_conflicts(&with_key, old, destinations);
+        !self.is_declared
+            && route.upstream.url.is_some()
+            && conflicts.iter().any(|at| at.key == *key)
+    }
+
+    /// The credential for a route that a command [restarts](Self::restarts) without naming one. Its
+    /// present credential is `key`.
     fn restart_with(
         &self,
         key: CredentialKey,
         route: &Route,
         draft: &Draft<'_>,
-        planned: &mut PlannedRoute,
     ) -> Result<CredentialKey, Error> {
-        // The route may have stopped because of a key in its headers.
-        let destinations = draft.destinations();
-        let host = match destinations.conflict_of(&self.name) {
-            Some(NoUpstream::OtherServer { key: foreign, host }) if *foreign == key => host,
-            Some(_) | None => return Ok(key),
-        };
-
-        if let Some(other) = destinations.other_credential_for(route, &key) {
+        if let Some(other) = draft.destinations().other_credential_for(route, &key) {
             return Ok(other.clone());
         }
         if self.refuses_doubt {
             return Err(missing_credential(route, draft.provider(), &key));
         }
-        planned.warnings.push(format!(
-            "{key} came with another server, and now goes to {host} too; if it is not valid there, \
-             delete route {} and replace the key",
-            self.name
-        ));
         Ok(key)
     }
 
@@ -236,23 +245,40 @@ impl NewRoute {
     }
 }
 
-/// The warning for a file that takes a key away from its `server.KEY` without containing that key.
-/// It may have been written for an earlier one.
-fn contradiction(route: &Route, provider: &Provider, supplied: &Supplied) -> Option<String> {
-    let key = route.token(provider)?;
-    let setting = server_setting(key);
-    let named = Origin::parse(provider.config.get(&setting)?)?;
-    let called = Origin::parse(&route.upstream.url.as_ref()?.to_string())?;
-    if named == called || supplied.given.contains(key) {
-        return None;
-    }
+/// The pairs of key and host that have stopped the route `old`, and that `new` has too.
+fn repeated_conflicts(
+    new: &Route,
+    old: Option<&Route>,
+    destinations: &ProviderDestinations<'_>,
+) -> Vec<ForeignHost> {
+    // Writing out the provider's address is how an operator confirms it.
+    let old = old.filter(|old| old.upstream.url.is_some() || new.upstream.url.is_none());
+    let stopped = old.map(|old| destinations.foreign_hosts(old));
 
-    Some(format!(
-        "the stored {key} goes to {}, although {setting} names {}; if that is another server, \
-         give its own key in the file",
-        called.host(),
-        named.host()
-    ))
+    let mut conflicts = destinations.foreign_hosts(new);
+    conflicts.retain(|at| stopped.iter().any(|stopped| stopped.contains(at)));
+    conflicts
+}
+
+/// The warnings for a file that gives stored keys a further host, without containing those keys. It
+/// may have been written for earlier ones.
+fn contradictions(
+    route: &Route,
+    destinations: &ProviderDestinations<'_>,
+    supplied: &Supplied,
+) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for ForeignHost { key, host } in destinations.foreign_hosts(route) {
+        if !supplied.given.contains(&key)
+            && let Some(named) = destinations.named_host(&key)
+        {
+            warnings.push(format!(
+                "the stored {key} goes to {host}, although it is the key of {named}; if {host} is \
+                 another server, give its own key in the file"
+            ));
+        }
+    }
+    warnings
 }
 
 fn is_same(old: &Route, new: &Route) -> bool {

@@ -5,7 +5,7 @@
 //! [parent module](super) explains the terms.
 
 use super::choice::Ownership;
-use super::{ProviderDestinations, has_host, server_setting, without_covered};
+use super::{ProviderDestinations, authority_of, has_host, server_setting, without_covered};
 use crate::id::CredentialKey;
 use crate::profile::binding::Binding;
 use crate::profile::servers::ServerFacts;
@@ -22,7 +22,44 @@ pub struct PairChange {
     pub removed: Vec<Binding>,
 }
 
+/// A host to which a route leads, and that is not part of the stored server of one of its credentials.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ForeignHost {
+    /// The credential.
+    pub key: CredentialKey,
+    /// The host, with its port unless that is 443.
+    pub host: String,
+}
+
 impl ProviderDestinations<'_> {
+    /// The hosts that the credentials of `route` lack for it. A stored route is stopped because of
+    /// them, and a new one would add them.
+    pub fn foreign_hosts(&self, route: &Route) -> Vec<ForeignHost> {
+        let routed = self.routed(route, route.token(self.provider));
+        let Some(api) = &routed.api else {
+            return Vec::new();
+        };
+        let foreign = routed.keys.iter().filter_map(|key| {
+            let address = self.foreign_address(self.provider.servers.get(key)?, api)?;
+            Some(ForeignHost {
+                key: key.clone(),
+                host: authority_of(address),
+            })
+        });
+        foreign.collect()
+    }
+
+    /// A host that the operator has named for a credential: by a working route, by `server.KEY` or
+    /// by the base URL. `None` if its server is only assumed.
+    pub fn named_host(&self, key: &CredentialKey) -> Option<String> {
+        let server = self.server_of(key);
+        let own = self.own_apis(key);
+        let mut addresses = (own.iter().chain(&self.base_url)).flat_map(|api| &api.addresses);
+        addresses
+            .find(|address| self.includes(&server, address))
+            .map(authority_of)
+    }
+
     /// The pairs of key and host that differ from `before`, for the credentials that both have.
     pub fn changes_since(&self, before: &ProviderDestinations<'_>) -> Vec<PairChange> {
         let mut changes = Vec::new();

@@ -30,7 +30,7 @@ mod portable;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-pub use self::changes::PairChange;
+pub use self::changes::{ForeignHost, PairChange};
 pub use self::choice::{Choice, NoChoice};
 pub use self::draft::{Draft, ProviderEdit};
 pub use self::export::Export;
@@ -645,11 +645,16 @@ fn has_host(bindings: &[Binding], address: &Binding) -> bool {
 
 /// The HTTPS URL with the host and the port of `address`.
 fn origin_of(address: &Binding) -> String {
+    format!("https://{}", authority_of(address))
+}
+
+/// The host of `address`, with its port unless that is 443.
+fn authority_of(address: &Binding) -> String {
     let authority = Binding {
         path: String::new(),
         ..address.clone()
     };
-    format!("https://{}", authority.to_string().trim_end_matches(":443"))
+    authority.to_string().trim_end_matches(":443").to_owned()
 }
 
 /// The endpoint that a URL in the settings adds to the profile's `endpoints`, if any.

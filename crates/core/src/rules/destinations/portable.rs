@@ -10,7 +10,8 @@
 use std::collections::BTreeMap;
 
 use super::{
-    ALLOW_VENDOR_HOSTS, Destinations, Draft, ProviderDestinations, origin_of, server_setting,
+    ALLOW_VENDOR_HOSTS, Destinations, Draft, ModelApi, ProviderDestinations, origin_of,
+    server_setting,
 };
 use crate::id::{CredentialKey, Name};
 use crate::provider::{Provider, Route};
@@ -52,7 +53,7 @@ impl Draft<'_> {
             let gateway = view.gateway_named_for(key, &self.provider.servers);
 
             // The route's URL is not the key's server if something else still names one.
-            if has_other_route {
+            if has_other_route || (!is_still_sent && view.only_route_names_vendor(name, key)) {
                 settings.remove(&setting);
             } else if let Some(gateway) = gateway {
                 // One of several keys must not follow when the base URL changes for another.
@@ -85,6 +86,15 @@ impl<'a> ProviderDestinations<'a> {
             self.refreshes.clone(),
             routes,
         )
+    }
+
+    /// Whether the route `name` leads to the vendor, although `server.KEY` names a gateway. Such a
+    /// route may have been a mistake, so the vendor must not keep the key without it.
+    fn only_route_names_vendor(&self, name: &Name, key: &CredentialKey) -> bool {
+        let api = self.route(name).and_then(|routed| routed.api.as_ref());
+        let url = self.provider.config.get(&server_setting(key));
+        api.is_some_and(|api| !api.is_gateway)
+            && url.is_some_and(|url| ModelApi::at(&[url], true, &self.vendor).is_gateway)
     }
 
     /// The settings `server.KEY` for which the stopped routes stand. If one credential of a route

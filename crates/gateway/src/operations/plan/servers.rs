@@ -74,7 +74,7 @@ impl Planner<'_> {
         steps: &mut Steps,
     ) -> Result<PlannedServers, Error> {
         let keys = keys_after(provider, steps);
-        let supplied = self.supplied(steps);
+        let supplied = self.supplied(&keys, steps);
         let mut planned = PlannedServers::default();
         for key in self.stored.iter().flat_map(|stored| &stored.credentials) {
             if supplied.values.contains(key) || !keys.contains(key) {
@@ -200,8 +200,8 @@ impl Planner<'_> {
     }
 
     /// Finds the credentials that get a new value or a new source, and the settings that the request
-    /// gives.
-    fn supplied(&self, steps: &Steps) -> Supplied {
+    /// gives. `keys` are all credentials after the change.
+    fn supplied(&self, keys: &[CredentialKey], steps: &Steps) -> Supplied {
         let mut supplied = Supplied {
             has_unfolded_url: !self.unfolded_urls().is_empty(),
             is_declaration: self.intent.omitted == Omitted::Removed,
@@ -214,7 +214,7 @@ impl Planner<'_> {
             }
         }
 
-        for key in self.stored.iter().flat_map(|stored| &stored.credentials) {
+        for key in keys {
             let value = self.change.credentials.get(key.as_str());
             let has_source = steps.refreshes.iter().any(|new| new.id.key == *key);
             if has_source || value.is_some_and(|value| !value.is_kept()) {
