@@ -31,7 +31,7 @@ impl Attempted {
 pub async fn delete_each(
     kind: &'static str,
     names: Vec<String>,
-    delete: impl AsyncFn(String) -> Result<(bool, u64)>,
+    mut delete: impl AsyncFnMut(String) -> Result<(bool, u64)>,
 ) -> Attempted {
     let mut done = Deletions {
         kind,
@@ -73,7 +73,7 @@ pub async fn try_delete_all<M: Method>(
     kind: &'static str,
     names: Vec<String>,
     request: impl Fn(String) -> M,
-    result: impl Fn(M::Response) -> (bool, u64),
+    mut result: impl FnMut(M::Response) -> (bool, u64),
 ) -> Attempted {
     delete_each(kind, names, async |name| {
         Ok(result(client.gateways.write(request(name)).await?))
@@ -88,7 +88,7 @@ pub async fn delete_all<M: Method>(
     kind: &'static str,
     names: Vec<String>,
     request: impl Fn(String) -> M,
-    result: impl Fn(M::Response) -> (bool, u64),
+    result: impl FnMut(M::Response) -> (bool, u64),
 ) -> Result<Deletions> {
     try_delete_all(client, kind, names, request, result)
         .await

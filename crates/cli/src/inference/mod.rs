@@ -3,7 +3,7 @@
 pub mod route_check;
 pub mod view;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use anyhow::Result;
@@ -18,7 +18,8 @@ use crate::common::context::ClientContext;
 use crate::common::hints::{hint, note_destinations};
 use crate::common::prompt::is_interactive;
 use crate::common::release::require_current_replica;
-use crate::common::{DeleteArgs, PAGE, ReadArgs, all_pages, delete_all};
+use crate::common::{DeleteArgs, PAGE, ReadArgs, all_pages, delete_all, queries};
+use crate::provider::view::without_destination;
 
 const SET_EXAMPLES: &str = "\
 A request that names the model of a route uses that route; any other name goes to inference.local.
@@ -209,7 +210,19 @@ async fn get(name: String, read: ReadArgs, client: &ClientContext) -> Result<()>
         name,
         consistent: read.consistent,
     };
-    client.out.show(&client.gateways.read(request).await?)
+    let answer = client.gateways.read(request).await?;
+    client.out.show(&answer)?;
+
+    // The route of a connector has no provider of that name, and never stops.
+    if let Some(route) = &answer.route
+        && let Ok(found) = queries::provider(&route.provider, read.consistent, client).await
+    {
+        let mut stopped = found.provider.iter().flat_map(|p| &p.stopped_routes);
+        if let Some(v1::StoppedRoute { name, problem }) = stopped.find(|s| s.name == route.name) {
+            note(&format!("warning: route {name} does not work: {problem}"));
+        }
+    }
+    Ok(())
 }
 
 /// Every route of the workspace.
@@ -227,9 +240,29 @@ async fn delete(args: DeleteArgs, client: &ClientContext) -> Result<()> {
         workspace: client.workspace.clone(),
         name,
     };
+    let mut affected = BTreeSet::new();
     let deleted = delete_all(client, "route", args.names, request, |answer| {
         note_destinations(&answer.destinations);
+        let keys = answer.destinations.into_iter();
+        affected.extend(keys.map(|change| (change.provider, change.credential_key)));
         (answer.deleted, answer.position)
     });
-    client.out.show(&deleted.await?)
+    client.out.show(&deleted.await?)?;
+
+    for (provider, key) in affected {
+        note_if_unused(&provider, &key, client).await;
+    }
+    Ok(())
+}
+
+/// Says so if no host gets a credential. The routes are deleted already, so a failed read is no
+/// error of the command.
+async fn note_if_unused(provider: &str, key: &str, client: &ClientContext) {
+    let Ok(found) = queries::provider(provider, true, client).await else {
+        return;
+    };
+    let mut credentials = found.provider.iter().flat_map(|p| &p.credentials);
+    if credentials.any(|c| c.key == key && c.destinations.is_empty()) {
+        note(&without_destination(provider, key));
+    }
 }

@@ -81,8 +81,9 @@ impl Search<'_> {
                 .or_else(|| own_server::of_variables(&LocalHost, self.profile, &found));
         let mut base_url = None;
         if let Some(server) = server {
+            let settings = self.rival_settings(&server);
             if let Some((setting, value)) =
-                setting_for(server.clone(), self.profile, self.settings, self.is_new)?
+                setting_for(server.clone(), self.profile, &settings, self.is_new)?
             {
                 if self.profile.is_base_url(&setting) {
                     let setting = setting.clone();
@@ -99,6 +100,20 @@ impl Search<'_> {
             base_url,
             ..existing
         })
+    }
+
+    /// The settings that can take the place of `server`. A stored `server.KEY` leads no calls
+    /// anywhere, so it does not replace a base URL, unless another key would follow that URL.
+    fn rival_settings(&self, server: &OwnServer) -> BTreeMap<String, String> {
+        let setting = |key: &str| format!("{SERVER_PREFIX}{key}");
+        let mut keys = self.credentials.iter().map(|credential| &credential.key);
+        let all_have_servers = keys.all(|key| self.settings.contains_key(&setting(key)));
+
+        let mut settings = self.settings.clone();
+        if !self.is_new && all_have_servers && self.profile.is_base_url(&server.setting) {
+            settings.remove(&setting(&server.key));
+        }
+        settings
     }
 
     /// Takes what was `found`, or else the login of a cloud's tool.

@@ -1,7 +1,7 @@
 //! The output of `evermint provider`: a table row per provider, and the details of one with its
 //! credentials.
 
-use evermint_core::destinations::SERVER_PREFIX;
+use evermint_core::destinations::{ALLOW_VENDOR_HOSTS, SERVER_PREFIX};
 use evermint_proto::v1;
 use evermint_report::page::{Cell, Page, Row, Tone, absolute};
 use evermint_report::refused_key;
@@ -29,22 +29,25 @@ pub(crate) fn credential(c: &v1::Credential, page: &Page) -> Row {
     ]
 }
 
+/// Says that no call gets a credential, and how to change that.
+pub(crate) fn without_destination(provider: &str, key: &str) -> String {
+    format!(
+        "{key} is sent nowhere until a route leads to its server; {} adds one",
+        hint!(
+            "inference set --provider {} --model MODEL --url URL --credential-key {}",
+            provider,
+            key
+        )
+    )
+}
+
 fn destinations(provider: &v1::Provider, credential: &v1::Credential) -> Vec<String> {
     let mut lines = Vec::new();
-    let setting = format!("{SERVER_PREFIX}{}", credential.key);
-    if credential.destinations.is_empty()
-        && credential.route_only_destinations.is_empty()
-        && provider.config.contains_key(&setting)
-    {
-        lines.push(format!(
-            "{} is sent nowhere until a route leads to its server; {} adds one",
-            credential.key,
-            hint!(
-                "inference set --provider {} --model MODEL --url URL --credential-key {}",
-                provider.name,
-                credential.key
-            )
-        ));
+    let has_setting = |name: &str| provider.config.contains_key(name);
+    let is_withheld = has_setting(&format!("{SERVER_PREFIX}{}", credential.key))
+        || has_setting(ALLOW_VENDOR_HOSTS);
+    if credential.destinations.is_empty() && is_withheld {
+        lines.push(without_destination(&provider.name, &credential.key));
     }
     if !credential.destinations.is_empty() {
         let listed = credential.destinations.join(", ");

@@ -141,3 +141,28 @@ async fn a_further_key_from_the_environment_does_not_take_the_first_one_to_its_g
     assert_eq!(team.hosts_with("new"), BTreeSet::new());
     team.0.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_key_gets_its_base_url_although_a_setting_names_the_same_server() {
+    let team = Team::start().await;
+    team.create(&format!(
+        "--type openai --credential OPENAI_API_KEY=old --credential SPARE_KEY=spare \
+         --config server.OPENAI_API_KEY={GATEWAY}"
+    ));
+    let update = format!("OPENAI_BASE_URL={GATEWAY} provider update llm --from-existing");
+
+    // The other key would follow a base URL.
+    team.ok(&format!("OPENAI_API_KEY=new {update}"));
+    assert_eq!(
+        Vec::from_iter(team.hosts_with("spare")),
+        ["*.api.openai.com", "api.openai.com"]
+    );
+
+    team.ok("provider update llm --remove-credential SPARE_KEY");
+    team.ok(&format!("OPENAI_API_KEY=newer {update}"));
+    assert_eq!(
+        Vec::from_iter(team.hosts_with("newer")),
+        ["llm.corp.example"]
+    );
+    team.0.stop().await;
+}

@@ -703,3 +703,17 @@ async fn a_rotation_that_repeats_its_resource_stops_no_route() {
     );
     team.0.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_deleted_route_to_the_vendor_does_not_replace_the_named_gateway() {
+    let team = Team::start().await;
+    team.create(&format!(
+        "--type openai --credential OPENAI_API_KEY=old --config server.OPENAI_API_KEY={GATEWAY}"
+    ));
+    team.ok(&format!("{CHAT} --url https://api.openai.com/v1"));
+    team.ok("inference delete inference.local");
+
+    assert_eq!(team.hosts_with("old"), BTreeSet::new());
+    assert!(team.ok("provider get llm").out.contains(GATEWAY));
+    team.0.stop().await;
+}

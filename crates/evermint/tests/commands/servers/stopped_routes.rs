@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 
 use super::{CHAT, GATEWAY, Team, route_to_gateway, static_key};
 
+const OTHER_GATEWAY: &str = "https://eu.corp.example/v1";
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_route_that_is_not_in_the_file_does_not_take_the_new_key_to_the_old_server() {
     let team = Team::with_vendor().await;
@@ -161,7 +163,104 @@ async fn a_route_that_takes_a_key_from_its_named_server_gets_a_warning() {
 
     team.ok(&format!("{CHAT} --url https://api.openai.com/v1"));
     let applied = team.apply(&export).succeeds();
-    assert!(applied.err.contains("names api.openai.com"), "{applied:#?}");
+    assert!(
+        applied.err.contains("it is the key of api.openai.com"),
+        "{applied:#?}"
+    );
+    team.0.stop().await;
+}
+
+/// The route to the gateway has stopped, because its key has moved with a new base URL.
+async fn after_a_move() -> Team {
+    let team = Team::start().await;
+    team.create("--type openai --credential OPENAI_API_KEY=old");
+    team.ok(&format!("{CHAT} --url {GATEWAY}"));
+    team.ok(&format!(
+        "provider update llm --credential OPENAI_API_KEY=new --config base_url={OTHER_GATEWAY}"
+    ));
+    team
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_file_that_changes_the_path_or_the_headers_leaves_a_route_stopped() {
+    let team = after_a_move().await;
+    for fields in [
+        format!("url: '{GATEWAY}', headers: {{x-team: blue}}"),
+        format!("url: '{GATEWAY}/blue'"),
+        format!("url: '{GATEWAY}', protocol: anthropic"),
+    ] {
+        let file = format!("routes: [{{provider: llm, model: m, {fields}}}]");
+        let applied = team.apply(&file).succeeds();
+        assert!(applied.err.contains("does not work"), "{applied:#?}");
+        assert_eq!(team.routes(), [""; 0], "{fields}");
+    }
+
+    let shown = team.ok("inference get");
+    assert!(shown.err.contains("does not work"), "{shown:#?}");
+
+    // The file with its own key still restores it.
+    team.0.write("old", "old");
+    let key = static_key("").replace("file: key", "file: old");
+    team.apply(&(key + &route_to_gateway("inference.local")))
+        .succeeds();
+    assert_eq!(team.routes(), ["inference.local old llm.corp.example"]);
+    team.0.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_file_for_an_earlier_key_gets_a_warning_after_its_route_was_changed_by_hand() {
+    let team = after_a_move().await;
+    team.0
+        .write("file.yaml", &route_to_gateway("inference.local"));
+
+    for by_hand in [
+        &format!("{CHAT} --url {OTHER_GATEWAY}"),
+        "inference delete inference.local",
+    ] {
+        team.ok(by_hand);
+        let planned = team.run("diff -f file.yaml");
+        let warning = "the stored OPENAI_API_KEY goes to llm.corp.example, although it is the \
+                       key of eu.corp.example";
+        assert!(planned.err.contains(warning), "{by_hand}: {planned:#?}");
+    }
+    team.0.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_first_route_in_a_file_gets_no_warning_about_its_key() {
+    let team = Team::start().await;
+    team.create("--type openai --credential OPENAI_API_KEY=old");
+    let applied = team.apply(&route_to_gateway("inference.local")).succeeds();
+    assert!(!applied.err.contains("warning"), "{applied:#?}");
+
+    let deleted = team.ok("inference delete inference.local");
+    let hint = "OPENAI_API_KEY is sent nowhere";
+    assert!(deleted.err.contains(hint), "{deleted:#?}");
+    assert!(team.ok("provider get llm").out.contains(hint));
+    team.0.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_script_that_sets_a_stopped_route_again_gets_a_warning_about_each_moved_key() {
+    let team = after_a_move().await;
+    let set = team.ok(&format!("{CHAT} --url {GATEWAY}/blue"));
+    let warning = "OPENAI_API_KEY came with another server";
+    assert!(set.err.contains(warning), "{set:#?}");
+
+    let update = "provider update llm --credential TEAM_KEY";
+    let with_header = format!(
+        "{CHAT} --url {GATEWAY} --credential-key OPENAI_API_KEY --header x-team:{{TEAM_KEY}}"
+    );
+    team.ok(&format!(
+        "{update}=first --config server.TEAM_KEY={GATEWAY}"
+    ));
+    assert!(!team.ok(&with_header).err.contains("came with"));
+    team.ok(&format!(
+        "{update}=second --config server.TEAM_KEY={OTHER_GATEWAY}"
+    ));
+    let set = team.ok(&with_header);
+    let warning = "TEAM_KEY came with another server";
+    assert!(set.err.contains(warning), "{set:#?}");
     team.0.stop().await;
 }
 
