@@ -1,6 +1,6 @@
 //! The team's steps with `apply` and `export`.
 
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::setup::{Kind, Naming, Setup, Source, VENDOR};
 use super::{
@@ -73,6 +73,61 @@ impl Team<'_> {
         // The file says nothing about the key, so it may be refused.
         let _ = self.shell.apply(&json!({ "routes": routes }), "--set team");
         self.judge().await
+    }
+
+    /// Moves the key, and goes on with a file that has only the routes for the former key. This is
+    /// the last step, because it leaves the routes in a state that the team does not remember.
+    pub(super) async fn use_outdated_routes(&mut self) -> Result<(), String> {
+        let declared = self.routes.iter();
+        let declared = declared.filter_map(|(name, route)| Some((*name, route.clone()?)));
+        let declared = Vec::from_iter(declared);
+        if declared.is_empty() {
+            return Ok(());
+        }
+        self.move_by_command().await?;
+
+        for (name, route) in declared {
+            let mut edited = route.clone();
+            match route["url"].as_str() {
+                Some(url) if self.dice.one_in(2) => edited["url"] = format!("{url}/blue").into(),
+                Some(_) | None => edited["headers"]["x-team"] = "blue".into(),
+            }
+            self.tally.edited_routes += 1;
+            let _ = (self.shell).apply(&json!({ "routes": [edited] }), "--set team");
+            self.judge().await?;
+
+            if self.dice.one_in(2) {
+                self.route_to(name, self.owner, "").await?;
+            } else {
+                self.run_complete(&format!("inference delete {name}"))
+                    .await?;
+            }
+            self.expect_warning_if_wrong(&route)?;
+        }
+        Ok(())
+    }
+
+    /// A file that gives a route another host looks the same whether or not the stored key is valid
+    /// there. So it has to be accepted, but not silently.
+    fn expect_warning_if_wrong(&mut self, route: &Value) -> Result<(), String> {
+        let Some(host) = route["url"].as_str().and_then(|url| url.split('/').nth(2)) else {
+            return Ok(());
+        };
+        let owner = watch::owner_of_host(host);
+        if self.validity.allows_owner(self.source.value(), owner) {
+            return Ok(());
+        }
+
+        // The exit code of `diff` only says that there is a difference.
+        self.tally.outdated_routes += 1;
+        self.shell.declare(&json!({ "routes": [route] }));
+        let _ = self.shell.run("diff -f file.yaml --set team");
+        let said = &self.shell.warnings;
+        if said.contains("another server") || said.contains("error:") {
+            Ok(())
+        } else {
+            Err(format!("a file takes the key to {host} silently: {said}"))
+        }
     }
 
     /// Applies an export in an empty workspace.

@@ -55,6 +55,10 @@ struct Tally {
     /// Those that confirmed the host of a stopped route, which then stays in use.
     confirming_trials: usize,
     rotations: usize,
+    /// Edited routes that were applied without their key, after that had moved.
+    edited_routes: usize,
+    /// Routes whose file would have sent a later key to a wrong host, so that `diff` had to warn.
+    outdated_routes: usize,
     /// Steps that were compared with those of a provider with an unrelated credential.
     compared_steps: usize,
     remedies: usize,
@@ -191,7 +195,7 @@ impl<'s> Team<'s> {
             self.tally.compared_steps += 1;
             expect_same("an unrelated credential", &results[step], &pairs)?;
         }
-        Ok(())
+        self.use_outdated_routes().await
     }
 
     /// Judges each version of the bundle since the last call.
