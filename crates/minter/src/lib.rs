@@ -85,7 +85,7 @@ pub enum Error {
     Zero(&'static str),
     /// The HTTP client cannot be created.
     #[error(
-        "cannot set up TLS for issuers: {0}; install the system's root certificates (package ca-certificates), or set issuers.ca_files"
+        "cannot set up TLS for issuers: {0}; install the system's root certificates (package ca-certificates), or set issuers.ca_files (--issuers-ca-files)"
     )]
     Client(String),
 }

@@ -41,7 +41,7 @@ const SCOPES_MAX: usize = 64;
 const ZERO_LIFETIME_FALLBACK: Duration = Duration::from_secs(60);
 
 /// The remedy for an endpoint that does not answer.
-const UNREACHABLE_REMEDY: &str = "check the host of the token endpoint, and DNS, routes, firewalls and trusted certificates (issuers.ca_files) of the replicas";
+const UNREACHABLE_REMEDY: &str = "check the host of the token endpoint, and DNS, routes, firewalls and trusted certificates (--issuers-ca-files, or issuers.ca_files) of the replicas";
 
 /// Mints tokens over HTTP.
 #[derive(Debug)]

@@ -84,7 +84,9 @@ async fn a_self_signed_issuer_is_used_once_the_remedy_is_followed() {
     let (other, _) = authority("127.0.0.1");
     let sent = refresh(&trusting(&other), &issuer.url, Deadline::after(20_000)).await;
     let failure = sent.unwrap_err();
-    assert!(failure.remedy.contains("issuers.ca_files"), "{failure:?}");
+    for way in ["--issuers-ca-files FILE", "issuers.ca_files"] {
+        assert!(failure.remedy.contains(way), "{failure:?}");
+    }
     let minted = refresh(&trusting(&own.pem()), &issuer.url, Deadline::after(20_000)).await;
     assert_eq!(minted.unwrap().token.expose(), b"at-1");
 }

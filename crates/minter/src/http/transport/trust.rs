@@ -52,8 +52,8 @@ fn verifier(
 /// returned unchanged, with an empty remedy.
 pub(super) fn explain(cause: String) -> (String, &'static str) {
     if cause.contains("UnknownIssuer") || cause.contains("CaUsedAsEndEntity") {
-        let remedy =
-            "add the issuer's certificate, or that of its CA, to issuers.ca_files on every replica";
+        let remedy = "give every replica the issuer's certificate, or that of its CA: start `evermint up` \
+                      or `evermint serve` with --issuers-ca-files FILE, or set issuers.ca_files";
         (UNTRUSTED.to_owned(), remedy)
     } else {
         (cause, "")
