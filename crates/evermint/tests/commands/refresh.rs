@@ -106,3 +106,21 @@ async fn a_mint_gets_a_ticket_only_when_its_issuer_admits_a_request() {
     assert!(minting(&later), "{later:#?}");
     env.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn another_token_endpoint_takes_the_same_secret_as_its_refusal_says() {
+    let env = TestEnv::start().await;
+    env.create_crm_with_secret("crm-secret").succeeds();
+    env.write("secret", "crm-secret");
+    let url = env.issuer.token_url().replace("127.0.0.1", "localhost");
+    let configure =
+        format!("provider refresh configure crm --credential-key=CRM_TOKEN --token-url={url}");
+
+    env.cli()
+        .run(configure.as_str())
+        .fails_with(1, "the same values will do");
+    env.cli()
+        .run(format!("{configure} --secret-material=client_secret=@secret").as_str())
+        .succeeds();
+    env.stop().await;
+}

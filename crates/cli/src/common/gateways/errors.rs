@@ -78,7 +78,7 @@ fn remedy(url: &str, status: &Status) -> Option<String> {
             hint!("provider refresh configure --help")
         ),
         (_, Some(Reason::NotRevocable)) => {
-            "configure the refresh with --revoke-url and new secret material, or leave out --revoke and revoke at the issuer yourself"
+            "configure the refresh with --revoke-url and its secrets, which may be the same as before, or leave out --revoke and revoke at the issuer yourself"
         }
         (_, Some(Reason::GrantAtStake)) => &format!(
             "rotate without --revoke: the old token will expire; {} revokes the whole grant",

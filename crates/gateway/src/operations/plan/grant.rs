@@ -586,7 +586,7 @@ pub(crate) fn known_elsewhere(
 /// The refusal of a change that would send the stored secrets `names` to another place.
 pub(super) fn moved(names: &str) -> Error {
     let message = format!(
-        "the stored {names} would go to another endpoint, so nothing was changed; leave the strategy and the endpoints as they are, or give new secret material with them"
+        "the stored {names} would go to another endpoint, so nothing was changed; leave the strategy and the endpoints as they are, or give the secrets again together with the change; the same values will do, except for a refresh token that has been used up"
     );
     error::new(Reason::FailedPrecondition, message)
 }
