@@ -124,6 +124,21 @@ fn awaits_retry(status: &v1::RefreshStatus, requested: &v1::RefreshStatus, end_m
     }
 }
 
+/// Whether `end`, the outcome that `status` shows, is not yet that of the requested mint. The wait
+/// lasts until `end_ms`.
+pub(super) fn is_early(
+    end: MintOutcome,
+    status: &v1::RefreshStatus,
+    requested: &v1::RefreshStatus,
+    end_ms: u64,
+) -> bool {
+    match end {
+        MintOutcome::Minted => is_taken_over(status, requested),
+        MintOutcome::InDoubt => awaits_retry(status, requested, end_ms),
+        _ => false,
+    }
+}
+
 /// Waits at most `bound` for the mint that was requested at `position`, and shows the progress on a
 /// terminal. `requested` is the status after the request. Returns the newest known status.
 pub(crate) async fn wait_for_mint(
@@ -164,12 +179,7 @@ pub(crate) async fn wait_for_mint(
                 return Ok((MintOutcome::Pending, status));
             }
 
-            let is_early = |end: &MintOutcome| match end {
-                MintOutcome::Minted => is_taken_over(&status, requested),
-                MintOutcome::InDoubt => awaits_retry(&status, requested, end_ms),
-                _ => false,
-            };
-            if let Some(end) = end.filter(|end| !is_early(end)) {
+            if let Some(end) = end.filter(|end| !is_early(*end, &status, requested, end_ms)) {
                 return Ok((end, status));
             }
             newest = Some(status);

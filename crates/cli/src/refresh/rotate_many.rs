@@ -8,15 +8,16 @@ use std::time::Duration;
 use anyhow::Result;
 use clap::{ArgGroup, Args};
 use evermint_core::strategy::Strategy;
+use evermint_core::time::millis;
 use evermint_process::duration::Time;
 use evermint_process::exit::{NO_OUTCOME, in_one_line};
 use evermint_process::stdio::note;
 use evermint_proto::v1;
-use evermint_report::page::{Cell, Page, Tone};
+use evermint_report::page::{Cell, Page, Tone, wall_ms};
 use serde::Serialize;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::mint_outcome::MintOutcome;
+use super::mint_outcome::{MintOutcome, is_early};
 use super::refresh_status::{self, RefreshQuery};
 use crate::common::ListArgs;
 use crate::common::context::ClientContext;
@@ -68,10 +69,42 @@ struct Rotation {
     outcome: MintOutcome,
     /// Why there is no new token; empty if it is not known.
     cause: String,
-    /// The authorization epoch at the time of the request. If it changes, the refresh was
-    /// reconfigured.
+    /// The status after the request.
     #[serde(skip)]
-    epoch: u64,
+    requested: v1::RefreshStatus,
+    /// The cause of a mint in doubt, while the command waits for its retry.
+    #[serde(skip)]
+    open_doubt: Option<String>,
+}
+
+impl Rotation {
+    /// Takes the outcome from the newest status, unless it is worth waiting until `end_ms`. A deleted
+    /// refresh has no status.
+    fn update(&mut self, status: Option<&v1::RefreshStatus>, end_ms: u64) {
+        let Some(status) = status else {
+            self.outcome = MintOutcome::Voided;
+            return;
+        };
+
+        self.open_doubt = status.doubt.is_some().then(|| status.cause.clone());
+        if let Some(end) = MintOutcome::from_status(status, self.requested.authorization_epoch)
+            && !is_early(end, status, &self.requested, end_ms)
+        {
+            self.outcome = end;
+            if end != MintOutcome::Minted {
+                self.cause.clone_from(&status.cause);
+            }
+        }
+    }
+
+    fn stop_waiting(&mut self) {
+        if self.outcome == MintOutcome::Due
+            && let Some(cause) = self.open_doubt.take()
+        {
+            self.outcome = MintOutcome::InDoubt;
+            self.cause = cause;
+        }
+    }
 }
 
 /// Makes the selected credentials due. `wait` is the longest time without a new outcome.
@@ -144,9 +177,9 @@ async fn request(selected: &[v1::RefreshStatus], client: &ClientContext) -> Resu
 
         let answers = client.gateways.write_each(&requests).await?;
         for ((request, refresh), answer) in requests.into_iter().zip(batch).zip(answers) {
-            let (outcome, cause) = match answer {
-                Ok(_) => (MintOutcome::Due, String::new()),
-                Err(error) => (MintOutcome::Failed, in_one_line(&error)),
+            let (outcome, cause, requested) = match answer {
+                Ok(answer) => (MintOutcome::Due, String::new(), answer.status),
+                Err(error) => (MintOutcome::Failed, in_one_line(&error), None),
             };
             rotations.push(Rotation {
                 workspace: request.workspace,
@@ -154,7 +187,8 @@ async fn request(selected: &[v1::RefreshStatus], client: &ClientContext) -> Resu
                 credential_key: request.credential_key,
                 outcome,
                 cause,
-                epoch: refresh.authorization_epoch,
+                requested: requested.unwrap_or_else(|| refresh.clone()),
+                open_doubt: None,
             });
         }
         sleep_until(next).await;
@@ -180,6 +214,8 @@ async fn wait_for_outcomes(
             .map(|s| ((&s.workspace, &s.provider, &s.credential_key), s))
             .collect();
 
+        let left = deadline.saturating_duration_since(Instant::now());
+        let end_ms = wall_ms().saturating_add(millis(left));
         let mut unfinished = 0;
         for rotation in rotations.iter_mut() {
             if rotation.outcome != MintOutcome::Due {
@@ -190,24 +226,16 @@ async fn wait_for_outcomes(
                 &rotation.provider,
                 &rotation.credential_key,
             );
-            let (end, cause) = match statuses.get(&name) {
-                Some(status) => (
-                    MintOutcome::from_status(status, rotation.epoch),
-                    status.cause.clone(),
-                ),
-                None => (Some(MintOutcome::Voided), String::new()),
-            };
-            let Some(outcome) = end else {
+            let status = statuses.get(&name).copied();
+            rotation.update(status, end_ms);
+            if rotation.outcome == MintOutcome::Due {
                 unfinished += 1;
-                continue;
-            };
-            if outcome != MintOutcome::Minted {
-                rotation.cause = cause;
+            } else {
+                deadline = Instant::now() + wait.get();
             }
-            rotation.outcome = outcome;
-            deadline = Instant::now() + wait.get();
         }
         if unfinished == 0 || Instant::now() >= deadline {
+            rotations.iter_mut().for_each(Rotation::stop_waiting);
             return Ok(());
         }
         line.bar("done", total - unfinished, total);
@@ -259,6 +287,61 @@ impl Render for Rotations {
         }
         if bad.next().is_some() {
             page.line(format!("{problems} shows the others"));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const RETRY_MS: u64 = 5_000;
+
+    fn rotation_in_doubt() -> (Rotation, v1::RefreshStatus) {
+        let status = v1::RefreshStatus {
+            doubt: Some(v1::Doubt {
+                until_ms: RETRY_MS,
+                ..Default::default()
+            }),
+            cause: "its owner is away".to_owned(),
+            ..Default::default()
+        };
+        let rotation = Rotation {
+            workspace: String::new(),
+            provider: String::new(),
+            credential_key: String::new(),
+            outcome: MintOutcome::Due,
+            cause: String::new(),
+            requested: status.clone(),
+            open_doubt: None,
+        };
+        (rotation, status)
+    }
+
+    #[test]
+    fn a_retry_that_begins_within_the_wait_decides_the_outcome() {
+        let (mut rotation, in_doubt) = rotation_in_doubt();
+        rotation.update(Some(&in_doubt), RETRY_MS + 1);
+        assert_eq!(rotation.outcome, MintOutcome::Due);
+
+        let minted = v1::RefreshStatus {
+            generation: 1,
+            ..Default::default()
+        };
+        rotation.update(Some(&minted), RETRY_MS + 1);
+        rotation.stop_waiting();
+        assert_eq!(rotation.outcome, MintOutcome::Minted);
+        assert_eq!(rotation.cause, "");
+    }
+
+    #[test]
+    fn a_doubt_that_outlasts_the_wait_is_reported_with_its_cause() {
+        for end_ms in [RETRY_MS - 1, RETRY_MS + 1] {
+            let (mut rotation, in_doubt) = rotation_in_doubt();
+            rotation.update(Some(&in_doubt), end_ms);
+            rotation.stop_waiting();
+            assert_eq!(rotation.outcome, MintOutcome::InDoubt);
+            assert_eq!(rotation.cause, in_doubt.cause);
         }
     }
 }
