@@ -20,8 +20,16 @@ const CLOCK_OFFSET_MAX_MS: u64 = 1_000;
 /// How long to wait for the checks of each further replica.
 const FURTHER_REPLICA_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Adds the findings about the cluster. Returns whether a replica responded.
-pub async fn check(client: &ClientContext, findings: &mut CheckResults) -> bool {
+/// The check in which a replica reports that its peers would refuse its certificate.
+const PEER_CERTIFICATE_CHECK: &str = "peer-certificate";
+
+/// Adds the findings about the cluster. Returns whether a replica responded. `local_certificate` is
+/// the fault of this host's peer certificate, if it has one.
+pub async fn check(
+    client: &ClientContext,
+    local_certificate: Option<&str>,
+    findings: &mut CheckResults,
+) -> bool {
     let request = v1::GetClusterStatusRequest {
         checks: true,
         ..Default::default()
@@ -29,6 +37,9 @@ pub async fn check(client: &ClientContext, findings: &mut CheckResults) -> bool 
     let first = match Report::fetch(&client.gateways, request).await {
         Ok(report) => report,
         Err(error) => {
+            if let Some(fault) = local_certificate {
+                report_peer_certificate(fault, findings);
+            }
             findings.error("quorum", &error, "start the replicas, or set --gateway");
             return false;
         }
@@ -37,10 +48,14 @@ pub async fn check(client: &ClientContext, findings: &mut CheckResults) -> bool 
     // Every gateway is asked, because some checks are about one replica's own files.
     let survey = Survey::complete(first, &client.gateways, request, FURTHER_REPLICA_TIMEOUT).await;
     let status = &survey.majority.status;
-    check_view(status, client.gateways.count(), findings);
     let is_personal = client.gateways.personal_replica().is_some();
-    check_quorum(status, is_personal, findings);
-    check_clocks(status, survey.majority.asked, findings);
+    check_majority(
+        &survey,
+        client.gateways.count(),
+        is_personal,
+        local_certificate,
+        findings,
+    );
 
     for gateway in &survey.silent {
         let target = Target {
@@ -56,6 +71,66 @@ pub async fn check(client: &ClientContext, findings: &mut CheckResults) -> bool 
     let further = Vec::from_iter(survey.others.into_iter().map(|report| report.status));
     report_replica_checks(status, &further, findings);
     true
+}
+
+/// Reports whether the cluster has a majority. If a faulty peer certificate can explain a missing
+/// voter, that comes first.
+fn check_majority(
+    survey: &Survey,
+    gateways: usize,
+    is_personal: bool,
+    local_certificate: Option<&str>,
+    findings: &mut CheckResults,
+) {
+    let status = &survey.majority.status;
+    let voters = status.replicas.iter().filter(|r| r.voter).count();
+    let has_majority = status.leader.is_some() && status.tolerated_failures.is_some();
+    let is_at_limit = status.tolerated_failures == Some(0) && voters > 1;
+
+    let fault = peer_certificate_fault(survey).or_else(|| local_certificate.map(str::to_owned));
+    if let Some(fault) = &fault
+        && (!has_majority || is_at_limit)
+    {
+        report_peer_certificate(fault, findings);
+    }
+
+    // The replicas have their data, so a recovery would only split the cluster. Its clock is not
+    // compared either, because no leader sets it.
+    if fault.is_some() && !has_majority {
+        return findings.problem(
+            "quorum",
+            format!(
+                "replica {} reaches no majority of the voters, so it refreshes no token",
+                status.replica
+            ),
+            "correct the peer certificates first, and keep all data directories; then run this \
+             command again",
+        );
+    }
+
+    check_view(status, gateways, findings);
+    check_quorum(status, is_personal, findings);
+    check_clocks(status, survey.majority.asked, findings);
+}
+
+/// The first fault that a replica reports about its own peer certificate.
+fn peer_certificate_fault(survey: &Survey) -> Option<String> {
+    let mut reports = std::iter::once(&survey.majority).chain(&survey.others);
+    reports.find_map(|Report { status, .. }| {
+        let failed = status
+            .checks
+            .iter()
+            .find(|check| check.name == PEER_CERTIFICATE_CHECK && !check.finding.is_empty())?;
+        Some(format!("replica {}, {}", status.replica, failed.finding))
+    })
+}
+
+fn report_peer_certificate(fault: &str, findings: &mut CheckResults) {
+    findings.problem(
+        "certificates",
+        format!("the other replicas refuse this peer certificate: {fault}"),
+        "correct it on each replica that has this fault; the files are read again without a restart",
+    );
 }
 
 /// Warns if the loss of the majority may only be the view of a replica that is cut off.
@@ -325,6 +400,39 @@ mod tests {
         let quorum = serde_json::to_string(&findings.0[0]).unwrap();
         assert!(quorum.contains("its disk is full"), "{quorum}");
         assert!(!quorum.contains("cluster recover"), "{quorum}");
+    }
+
+    #[test]
+    fn a_faulty_peer_certificate_comes_first_and_is_no_reason_to_recover() {
+        const FAULT: &str = "peer.crt lacks an extended key usage";
+        let reported = v1::ClusterCheck {
+            name: PEER_CERTIFICATE_CHECK.to_owned(),
+            finding: FAULT.to_owned(),
+            ..Default::default()
+        };
+
+        for (checks, local) in [(vec![reported], None), (Vec::new(), Some(FAULT))] {
+            let survey = Survey {
+                majority: Report {
+                    gateway: String::new(),
+                    status: status(|status| {
+                        status.leader = None;
+                        status.tolerated_failures = None;
+                        status.checks = checks;
+                    }),
+                    asked: (NOW + 9_000, NOW + 9_000),
+                },
+                others: Vec::new(),
+                silent: Vec::new(),
+            };
+            let mut findings = CheckResults::default();
+            check_majority(&survey, 1, false, local, &mut findings);
+
+            let all = serde_json::to_string(&findings).unwrap();
+            assert!(findings.0[0].finding.ends_with(FAULT), "{all}");
+            assert_eq!(findings.0[0].level, CheckLevel::Problem);
+            assert!(!all.contains("recover") && !all.contains("clock"), "{all}");
+        }
     }
 
     #[test]

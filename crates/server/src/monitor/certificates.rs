@@ -1,5 +1,5 @@
 //! Checks the expiry of the TLS certificates that a replica uses, for the monitor, the metrics and
-//! the readiness probe.
+//! the readiness probe. Also checks its peer certificate as the other replicas do.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -24,6 +24,8 @@ const NOTICE_SECONDS: i64 = 14 * 86_400;
 pub(crate) struct Certificates {
     by_use: BTreeMap<&'static str, Range<i64>>,
     logged: String,
+    /// The check `peer-certificate`; `None` unless there are peers and certificate files for them.
+    pub(super) peer_check: Option<ClusterCheck>,
 }
 
 impl Certificates {
@@ -57,6 +59,7 @@ impl Certificates {
             .collect();
         Self {
             by_use,
+            peer_check: check_as_peers(settings, state).await,
             ..Self::default()
         }
     }
@@ -65,6 +68,7 @@ impl Certificates {
     /// the former certificate while its files cannot be used.
     pub(super) fn update(&mut self, read: Self, now: CalendarMs) {
         self.by_use.extend(read.by_use);
+        self.peer_check = read.peer_check;
         let ClusterCheck {
             finding, remedy, ..
         } = self.check(now);
@@ -105,6 +109,26 @@ impl Certificates {
             }
         }
     }
+}
+
+/// A fault is only a warning, because the replica may still be using its last good certificate.
+/// `doctor` knows this check by its name.
+async fn check_as_peers(settings: &Settings, state: &State) -> Option<ClusterCheck> {
+    if state.replicas.len() < 2 && settings.peers.is_empty() {
+        return None;
+    }
+
+    let files = settings.peer_tls_files()?;
+    let path = files.certificate.clone();
+    let address = settings.peer_advertise.clone();
+    let checked = external_file::access(&path, move || files.check(address.as_deref()))
+        .await
+        .ok()?;
+    Some(warning(
+        "peer-certificate",
+        checked.err().map(|error| error.to_string()),
+        "correct the file, which is read again without a restart",
+    ))
 }
 
 /// The validity of a certificate that matches its key.

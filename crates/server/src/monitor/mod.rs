@@ -165,6 +165,7 @@ impl Monitor {
     pub(crate) fn checks(&self) -> Vec<ClusterCheck> {
         let export = self.export.as_ref().and_then(Exported::problem);
         let mut checks = self.sampled();
+        checks.extend(self.samples().certificates.peer_check.clone());
         checks.push(self.hosts.check());
         checks.push(identities::waiting_key(&self.node.state()));
         checks.push(critical(

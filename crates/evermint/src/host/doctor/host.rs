@@ -131,13 +131,18 @@ fn slowest_write(dir: &Path) -> Result<Duration> {
     Ok(slowest)
 }
 
+/// Why other replicas would refuse this one's certificate.
+pub(super) fn peer_certificate_fault(settings: &Settings) -> Option<String> {
+    let files = settings.peer_tls_files()?;
+    let error = files.check(settings.peer_advertise.as_deref()).err()?;
+    Some(error.to_string())
+}
+
 /// A replica without peers works with any certificate, so a fault is only a warning.
 fn peer_certificate(settings: &Settings, findings: &mut CheckResults) {
-    if let Some(files) = settings.peer_tls_files()
-        && let Err(error) = files.check(settings.peer_advertise.as_deref())
-    {
+    if let Some(fault) = peer_certificate_fault(settings) {
         let remedy = "correct the file before you start or restart this replica";
-        findings.warning("certificates", error.to_string(), remedy);
+        findings.warning("certificates", fault, remedy);
     }
 }
 

@@ -72,6 +72,7 @@ pub(crate) async fn examine(
     // overrides.
     let mut proxies = proxies::from_environment();
     let mut overrides = Vec::new();
+    let mut peer_certificate = None;
 
     // A machine with the cluster's key is a server, which runs no isolated commands.
     if !settings.as_ref().is_ok_and(has_key) {
@@ -87,6 +88,7 @@ pub(crate) async fn examine(
         }
         Ok(settings) => {
             host::check(&settings, &mut findings).await;
+            peer_certificate = host::peer_certificate_fault(&settings);
             store::check(&settings, client, &mut findings).await;
             overrides.clone_from(&settings.issuers_endpoint_overrides);
             match proxies::read(&settings.issuers_proxies, None) {
@@ -96,7 +98,7 @@ pub(crate) async fn examine(
         }
         Err(error) => findings.error("configuration", &error, "correct the settings"),
     }
-    if cluster::check(client, &mut findings).await {
+    if cluster::check(client, peer_certificate.as_deref(), &mut findings).await {
         personal::check_version(client, &mut findings).await;
         credentials::check(workspaces, &proxies, &overrides, client, &mut findings).await;
     }
