@@ -5,6 +5,7 @@
 //! health, metrics and the credential endpoints of cloud SDKs. `shared.rs` has the variant for many
 //! sandboxes.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -180,6 +181,24 @@ impl Agent {
             snapshot.credentials().next().is_some() || snapshot.routes().next().is_some();
         let recorder = self.state.recorder.as_ref();
         recorder.map_or_else(Vec::new, |recorder| recorder.findings.lines(has_tokens))
+    }
+
+    /// The providers that have credentials in the sandbox, but no route.
+    pub fn unrouted_providers(&self) -> BTreeSet<String> {
+        let snapshot = self.state.client.snapshot();
+        snapshot
+            .credentials()
+            .map(|credential| credential.provider())
+            .filter(|name| snapshot.routes().all(|route| route.provider() != *name))
+            .map(str::to_owned)
+            .collect()
+    }
+
+    /// Whether a variable of `provider` tells the program about `host`.
+    pub fn has_variable_with(&self, provider: &str, host: &str) -> bool {
+        let snapshot = self.state.client.snapshot();
+        let mut variables = snapshot.plain().iter();
+        variables.any(|variable| variable.provider == provider && variable.value.contains(host))
     }
 
     /// The logins that the sandbox's user has to complete before the attached connectors, which are

@@ -118,6 +118,10 @@ impl Agent {
             azure_cli::install(&snapshot, files, &path, &mut variables)?;
         }
         overlap::warn(&snapshot);
+        if let Some(recorder) = &self.state.recorder {
+            let providers = &settings.unoffered_azure_providers;
+            recorder.findings.set_unoffered_providers(providers);
+        }
 
         // An agent starts only one command.
         self.state.program.get_or_init(|| settings);

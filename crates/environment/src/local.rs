@@ -49,6 +49,8 @@ pub struct ProgramSettings {
     /// Whether it is isolated and gets Azure's default credentials from the agent. It then has no
     /// login that these could displace.
     pub has_only_agents_azure_identity: bool,
+    /// The providers whose tokens Azure's default credentials would yield if it were isolated.
+    pub unoffered_azure_providers: Vec<String>,
 }
 
 impl LocalAgent<'_> {
@@ -105,8 +107,26 @@ impl LocalAgent<'_> {
             has_own_azure_identity: matches!(of_azure, Some(Source::Own(_))),
             has_only_agents_azure_identity: self.surroundings.is_isolated
                 && of_azure == Some(Source::Agent),
+            unoffered_azure_providers: self.unoffered_azure_providers(snapshot),
         };
         Ok((variables.into_set(), settings))
+    }
+
+    /// The providers for which `configure_default_credentials` sets nothing, only because the
+    /// program is not isolated.
+    fn unoffered_azure_providers(&self, snapshot: &Snapshot) -> Vec<String> {
+        let has_live_token = azure::entra_tokens(snapshot)
+            .any(|token| self.served_by_metadata.contains(token.key()));
+        if self.surroundings.is_isolated
+            || has_live_token
+            || azure::entra_credential(snapshot).is_some()
+        {
+            return Vec::new();
+        }
+
+        azure::entra_tokens(snapshot)
+            .map(|token| token.provider().to_owned())
+            .collect()
     }
 
     /// Returns where the SDKs of Google and of Azure find their credentials. It is `None` for a cloud

@@ -131,7 +131,12 @@ pub(crate) fn check(policy: &AccessPolicy, request: &AccessRequest<'_>) -> Optio
         ),
         path: NormalPath::parse(request.uri.path(), slash),
     };
-    if let Some(found) = sets.attachment.and_then(|set| meanings.check(&[set])) {
+    if let Some(set) = sets.attachment
+        && let Some(mut found) = meanings.check(&[set])
+    {
+        if found.kind == ViolationKind::Unlisted && set.access == AccessLevel::ReadOnly.as_str() {
+            found.with_read_code = read_code::prospect(request);
+        }
         return Some(found.of(Source::Attachment));
     }
     if !policy.models.is_empty() && !meanings.has_model_of(&policy.models) {

@@ -68,6 +68,29 @@ pub(super) fn allows(request: &AccessRequest<'_>, method: &str) -> bool {
     is_read && is_repository(request)
 }
 
+/// What this level would do with a request that `read-only` has refused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Prospect {
+    Allows,
+    /// That depends on the body, which the agent has not read.
+    AllowsIfItReads,
+}
+
+/// `None` if this level would refuse the request too.
+pub(super) fn prospect(request: &AccessRequest<'_>) -> Option<Prospect> {
+    if request.method != Method::POST || request.is_upgrade {
+        return None;
+    }
+    if allows(request, "POST") {
+        return Some(Prospect::Allows);
+    }
+
+    let path = request.uri.path();
+    let depends_on_body = GRAPHQL.contains(&path) || (is_lfs_batch(path) && is_repository(request));
+    let is_unread = request.content.members.is_none() && request.uri.query().is_none();
+    (depends_on_body && is_unread).then_some(Prospect::AllowsIfItReads)
+}
+
 /// Whether the URL can only be that of a git repository. In the REST APIs and in GitLab's web
 /// pages, an ending such as `/git-upload-pack` could be the name of a file that the POST creates.
 fn is_repository(request: &AccessRequest<'_>) -> bool {

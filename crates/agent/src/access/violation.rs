@@ -7,6 +7,7 @@ use http::StatusCode;
 use percent_encoding::percent_decode_str;
 
 use super::AccessRequest;
+use super::read_code::Prospect;
 use crate::error_response::ErrorResponse;
 
 /// A longer path or name of a tool is not repeated in a remedy, in bytes.
@@ -19,6 +20,8 @@ pub(crate) struct Violation {
     /// Whether the rule only records violations, so that the request is sent anyway.
     pub(crate) is_audit: bool,
     pub(crate) kind: ViolationKind,
+    /// Set if the access level `read-code` may allow the request, in place of `read-only`.
+    pub(super) with_read_code: Option<Prospect>,
     source: Source,
 }
 
@@ -52,6 +55,7 @@ impl Violation {
             rule,
             is_audit,
             kind,
+            with_read_code: None,
             source: Source::Profile,
         }
     }
@@ -71,8 +75,15 @@ impl Violation {
 
     /// The error for the program. `what` names the request, as in "this WebSocket".
     pub(crate) fn refusal(&self, provider: &str, what: &str) -> ErrorResponse {
+        let alternative = match self.with_read_code {
+            Some(Prospect::Allows) => "; the access level read-code allows it",
+            Some(Prospect::AllowsIfItReads) => {
+                "; the access level read-code allows it if it only reads"
+            }
+            None => "",
+        };
         let text = format!(
-            "a rule of provider {provider} refuses {what} ({})",
+            "a rule of provider {provider} refuses {what} ({}){alternative}",
             self.rule
         );
         let mut refusal = ErrorResponse::new(StatusCode::FORBIDDEN, "rule-refused", text);
@@ -132,7 +143,15 @@ impl Violation {
                 if request.is_upgrade {
                     options = format!("{options} {}", allow(WEBSOCKET));
                 }
-                format!("add {options}")
+
+                let read_code = option("access", "read-code");
+                match self.with_read_code {
+                    Some(Prospect::Allows) => format!("use {read_code}"),
+                    Some(Prospect::AllowsIfItReads) => {
+                        format!("use {read_code} if it only reads, or else add {options}")
+                    }
+                    None => format!("add {options}"),
+                }
             }
         })
     }

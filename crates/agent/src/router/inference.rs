@@ -7,7 +7,8 @@
 
 use std::sync::Arc;
 
-use evermint_client::Snapshot;
+use evermint_client::{Route, Snapshot};
+use evermint_core::suggest;
 use evermint_environment::protocols::serves;
 use evermint_environment::route_api::ApiForm;
 use evermint_metrics::Counted;
@@ -18,6 +19,7 @@ use http::{Request, Response, StatusCode};
 use crate::access::Content;
 use crate::error_response::ErrorResponse;
 use crate::model_api::call::{Dialect, RoutableCall};
+use crate::model_api::model_name::published;
 use crate::proxy::ca::OWN_HOSTS;
 use crate::router::attempts::{Attempts, Outcome};
 use crate::router::routed_call::{CallBody, RoutedCall, incoming};
@@ -287,7 +289,38 @@ async fn send(
         };
         let sending = send_to_route(&mut exchange, route, request, known, content.streamed());
         if let Some(response) = sending.await? {
+            if let Some(hint) = replaced_model(state, route, call, response.status()) {
+                exchange.record().suspect(hint);
+            }
             return Ok(response);
         }
     }
+}
+
+/// Says that the route has replaced the model, if that may be why the API responded with `status`.
+/// The API's error names a model or a parameter that makes no sense to the program's author.
+fn replaced_model(
+    state: &AgentState,
+    route: Route<'_>,
+    call: &RoutedCall<'_>,
+    status: StatusCode,
+) -> Option<String> {
+    let may_depend_on_model = matches!(status.as_u16(), 400 | 403 | 404 | 413 | 422);
+    if !may_depend_on_model
+        || !call.has_model_of(route)
+        || published(call.model.as_deref()?).1 == published(route.model()).1
+    {
+        return None;
+    }
+
+    let add_route = suggest!(
+        "inference set NAME --provider {} --model MODEL",
+        route.provider()
+    );
+    Some(format!(
+        "route {} replaced the program's model with {}; to keep a model, give it a route with {}",
+        route.name(),
+        route.model(),
+        state.target.aim(add_route)
+    ))
 }

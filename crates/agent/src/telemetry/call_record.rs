@@ -22,7 +22,7 @@ use http_body_util::BodyExt as _;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use crate::error_response::{ErrorResponse, REASON};
-use crate::telemetry::findings::{Finding, FindingKind, Reach};
+use crate::telemetry::findings::{ApiFailure, Finding, FindingKind, Reach};
 use crate::telemetry::recorder::{Outcome, Recorder};
 use crate::telemetry::usage::{ScannedUsage, UsageScanner};
 use crate::upstream::body::{Body, BoxError};
@@ -61,6 +61,8 @@ struct Running {
     decisions: Option<Vec<String>>,
     /// Whether the failure of the call is among the findings.
     has_finding: bool,
+    /// What may have caused the API's error.
+    suspected_cause: Option<String>,
 }
 
 impl CallRecord {
@@ -86,6 +88,7 @@ impl CallRecord {
             scanner: None,
             decisions: tracing::enabled!(target: DECISIONS, tracing::Level::DEBUG).then(Vec::new),
             has_finding: false,
+            suspected_cause: None,
         }))
     }
 
@@ -106,6 +109,15 @@ impl CallRecord {
         let Some(running) = &mut self.0 else { return };
         running.recorder.findings.add(kind, finding(&running.call));
         running.has_finding = true;
+    }
+
+    /// Names a possible cause of the API's error, in the call's line and in its finding. The rule
+    /// of [`decide`](Self::decide) applies to `text`.
+    pub(crate) fn suspect(&mut self, text: String) {
+        self.decide(|| text.clone());
+        if let Some(running) = &mut self.0 {
+            running.suspected_cause.get_or_insert(text);
+        }
     }
 
     /// Notes an error of the agent's own. Call it after the host is set.
@@ -155,7 +167,7 @@ impl CallRecord {
 
     pub(crate) fn set_token(&mut self, provider: &str, token: Token<'_>) {
         if let Some(running) = &mut self.0 {
-            running.recorder.findings.reach(Reach::Token);
+            running.recorder.findings.use_token(provider);
             running.call.provider = cut(provider);
             running.call.generation = token.generation().map_or(0, |generation| generation.0);
         }
@@ -205,13 +217,25 @@ impl CallRecord {
 
         let call = &running.call;
         if call.status >= 400 && !call.provider.is_empty() && !running.has_finding {
-            let text = format!(
+            let mut text = format!(
                 "{} had the token of provider {}, and the API responded with status {}",
                 describe(call),
                 call.provider,
                 call.status
             );
-            running.recorder.findings.add(FindingKind::Api, text.into());
+            if let Some(cause) = &running.suspected_cause {
+                text = format!("{text}; {cause}");
+            }
+
+            let finding = Finding {
+                api_failure: Some(ApiFailure {
+                    provider: call.provider.clone(),
+                    host: call.host.clone(),
+                    is_token_refused: false,
+                }),
+                ..text.into()
+            };
+            running.recorder.findings.add(FindingKind::Api, finding);
         }
         if running.uses_tokens && response.status().is_success() {
             running.scanner = Some(UsageScanner::new(response.headers()));

@@ -110,6 +110,17 @@ impl<'a> SentToken<'a> {
         }
     }
 
+    /// Whether the program's header that names the owner of a key is sent along with the token.
+    fn forwards(self, owner_header: &str) -> bool {
+        match self {
+            Self::Route(route) => route
+                .passthrough_headers()
+                .iter()
+                .any(|name| name.eq_ignore_ascii_case(owner_header)),
+            Self::Placeholder(..) => true,
+        }
+    }
+
     fn rejected(self) -> RejectedToken {
         match self {
             Self::Route(route) => RejectedToken::from_route(route),
@@ -277,12 +288,16 @@ impl<'a> Exchange<'a> {
         self.record
             .set_delivery(Delivery::Answered(answer.status()));
         if tokens.is_empty() && matches!(answer.status().as_u16(), 401 | 403) {
-            explain::missing_token(state, self.record, answer.body().uri());
+            explain::missing_token(state, self.record, &self.head.headers, answer.body().uri());
         }
         if tokens.is_empty() && answer.status() == StatusCode::UNAUTHORIZED {
             explain::own_git_login(self.record, &self.head.headers, echoes.host());
         }
 
+        let stale_owner = tokens.first().and_then(|token| {
+            let is_forwarded = |name: &str| token.forwards(name);
+            explain::stale_owner(&self.head.headers, is_forwarded, answer.status())
+        });
         let refusals = self.refusals(&mut answer, tokens, &echoes).await;
         if !refusals.is_empty() {
             Box::pin(hide_tokens(&mut answer, &mut echoes)).await;
@@ -293,8 +308,11 @@ impl<'a> Exchange<'a> {
                 return Ok(None);
             }
             for (token, refusal) in &refusals {
-                explain::refused_token(state, self.record, token, *refusal);
+                explain::refused_token(state, self.record, token, *refusal, stale_owner.as_deref());
             }
+        }
+        if let Some(hint) = stale_owner {
+            self.record.suspect(hint);
         }
         if hides_lfs_logins && answer.status().is_success() {
             Box::pin(lfs::hide_logins(&mut answer, echoes.host())).await?;

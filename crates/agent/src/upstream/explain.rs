@@ -2,14 +2,22 @@
 
 use evermint_core::suggest;
 use http::header::{AUTHORIZATION, USER_AGENT};
-use http::{HeaderMap, Uri};
+use http::{HeaderMap, StatusCode, Uri};
 
 use crate::access::{AccessRequest, Violation};
 use crate::state::AgentState;
 use crate::telemetry::call_record::{CallRecord, describe};
-use crate::telemetry::findings::{Finding, FindingKind};
+use crate::telemetry::findings::{ApiFailure, Finding, FindingKind};
 use crate::upstream::refusal::Refusal;
 use crate::upstream::rejected_token::RejectedToken;
+
+/// Headers that name the owner of a key: the header, the variable from which SDKs fill it, and the
+/// statuses with which its API refuses a key of another owner.
+const OWNER_HEADERS: [(&str, &str, &[u16]); 3] = [
+    ("OpenAI-Organization", "OPENAI_ORG_ID", &[401, 403]),
+    ("OpenAI-Project", "OPENAI_PROJECT_ID", &[401, 403]),
+    ("X-Goog-User-Project", "GOOGLE_CLOUD_QUOTA_PROJECT", &[403]),
+];
 
 /// A request violates a rule of `provider`.
 pub(crate) fn violation(
@@ -37,16 +45,44 @@ pub(crate) fn violation(
         Finding {
             text: format!("{refused}; to allow it, {}", state.target.complete(&remedy)),
             attached_provider: violation.is_of_attachment().then(|| provider.to_owned()),
+            api_failure: None,
         }
     });
 }
 
-/// An API has refused a token, and the program gets that response.
+/// Names the program's `headers` that may have made an API respond with `status`. They often come
+/// from variables that are left over from the user's own key.
+pub(super) fn stale_owner(
+    headers: &HeaderMap,
+    is_forwarded: impl Fn(&str) -> bool,
+    status: StatusCode,
+) -> Option<String> {
+    let (names, variables): (Vec<_>, Vec<_>) = OWNER_HEADERS
+        .iter()
+        .filter(|(name, _, statuses)| {
+            statuses.contains(&status.as_u16()) && headers.contains_key(*name) && is_forwarded(name)
+        })
+        .map(|(name, variable, _)| (*name, *variable))
+        .unzip();
+    if names.is_empty() {
+        return None;
+    }
+
+    Some(format!(
+        "the program also sent {}, which has to match the provider's account, so check or unset {}",
+        names.join(" and "),
+        variables.join(" and ")
+    ))
+}
+
+/// An API has refused a token, and the program gets that response. `stale_owner` is the result of
+/// [`stale_owner`].
 pub(super) fn refused_token(
     state: &AgentState,
     record: &mut CallRecord,
     token: &RejectedToken,
     refusal: Refusal,
+    stale_owner: Option<&str>,
 ) {
     let (provider, key) = (&token.provider, &token.key);
     let explain = state.target.aim(suggest!("explain {}", provider));
@@ -66,10 +102,23 @@ pub(super) fn refused_token(
         ),
     };
 
+    let remedy = match stale_owner {
+        Some(hint) => format!("{hint}; otherwise, {remedy}"),
+        None => remedy,
+    };
+
     record.decide(|| format!("the API refused {key}"));
     record.find(FindingKind::Credential, |call| {
         let host = &call.host;
-        format!("{host} refused the {what} {key} of provider {provider}; {remedy}").into()
+        Finding {
+            text: format!("{host} refused the {what} {key} of provider {provider}; {remedy}"),
+            attached_provider: None,
+            api_failure: Some(ApiFailure {
+                provider: provider.clone(),
+                host: host.clone(),
+                is_token_refused: refusal != Refusal::Permission,
+            }),
+        }
     });
 }
 
@@ -94,10 +143,7 @@ fn rate_limit_remedy(state: &AgentState, token: &RejectedToken) -> Option<String
 /// its own, this lists the sources that git prefers to the agent's credential helper. The request does
 /// not show which one it was. A CI checkout stores the token of its job in `extraheader`.
 pub(super) fn own_git_login(record: &mut CallRecord, headers: &HeaderMap, host: &str) {
-    let is_git = headers
-        .get(USER_AGENT)
-        .is_some_and(|name| name.as_bytes().starts_with(b"git/"));
-    if !is_git || !headers.contains_key(AUTHORIZATION) {
+    if !is_from(headers, "git/") || !headers.contains_key(AUTHORIZATION) {
         return;
     }
 
@@ -110,8 +156,19 @@ pub(super) fn own_git_login(record: &mut CallRecord, headers: &HeaderMap, host: 
     record.find(FindingKind::Credential, |_| text.into());
 }
 
+fn is_from(headers: &HeaderMap, product: &str) -> bool {
+    headers
+        .get(USER_AGENT)
+        .is_some_and(|name| name.as_bytes().starts_with(product.as_bytes()))
+}
+
 /// An API has refused a request to `uri` that had none of the sandbox's tokens.
-pub(super) fn missing_token(state: &AgentState, record: &mut CallRecord, uri: &Uri) {
+pub(super) fn missing_token(
+    state: &AgentState,
+    record: &mut CallRecord,
+    headers: &HeaderMap,
+    uri: &Uri,
+) {
     let snapshot = state.client.snapshot();
     let host = uri.host().unwrap_or_default();
     let default_port = if uri.scheme_str() == Some("http") {
@@ -130,7 +187,13 @@ pub(super) fn missing_token(state: &AgentState, record: &mut CallRecord, uri: &U
         ),
         None => "attach a provider for that host".to_owned(),
     };
-    record.find(FindingKind::Credential, |call| {
+    let is_git = is_from(headers, "git/") || is_from(headers, "git-lfs/");
+    let kind = if is_git && !headers.contains_key(AUTHORIZATION) {
+        FindingKind::GitChallenge
+    } else {
+        FindingKind::Credential
+    };
+    record.find(kind, |call| {
         format!(
             "{} had no provider's token, and the API refused it; {remedy}",
             describe(call)

@@ -1,6 +1,7 @@
 //! `evermint agent`: adds live tokens to the calls of the programs in a sandbox.
 
 mod call_log;
+mod diagnosis;
 mod env;
 mod isolation;
 mod login;

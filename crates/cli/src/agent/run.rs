@@ -8,13 +8,14 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use evermint_agent::{Agent, BlockedBy, Callers, Config, Error, Signals, run};
+use evermint_agent::{Agent, BlockedBy, Callers, Config, Error, FINDINGS_MAX, Signals, run};
 use evermint_environment::DECISIONS;
 use evermint_process::duration::Time;
 use evermint_process::exit::usage;
 use evermint_process::logs::log_beside_program;
 use evermint_process::stdio::note;
 
+use super::diagnosis::Diagnosis;
 use super::options::{AgentArgs, SANDBOX, TOKEN, explained, finish};
 use super::task_sandbox::TaskSandbox;
 use super::{isolation, login, task_sandbox};
@@ -224,15 +225,21 @@ impl AgentRunArgs {
     }
 
     /// The lines that may explain the exit status of the command in `sandbox`.
-    fn findings(&self, agent: &Agent, sandbox: &str, status: i32) -> Vec<String> {
-        if status == 0 || (SIGNALLED..SIGNALLED + SIGNALS_MAX).contains(&status) {
+    async fn findings(
+        &self,
+        agent: &Agent,
+        sandbox: &str,
+        client: &ClientArgs,
+        status: i32,
+    ) -> Vec<String> {
+        // No signal has the number 0, and git fails with `SIGNALLED` itself.
+        if status == 0 || (SIGNALLED + 1..SIGNALLED + SIGNALS_MAX).contains(&status) {
             return Vec::new();
         }
 
-        let lines = agent
-            .findings()
-            .into_iter()
-            .map(|finding| match finding.attached_provider {
+        let mut lines = Vec::new();
+        for finding in agent.findings() {
+            lines.push(match finding.attached_provider {
                 Some(provider) if !self.task.is_requested() => format!(
                     "{} in {}, and repeat its other options",
                     finding.text,
@@ -240,7 +247,26 @@ impl AgentRunArgs {
                 ),
                 _ => finding.text,
             });
-        lines.collect()
+
+            if let Some(failure) = &finding.api_failure
+                && let Some(diagnosis) = self.diagnosis(agent, client)
+                && let Some(cause) = diagnosis.explain(failure).await
+                && !lines.contains(&cause)
+            {
+                lines.push(cause);
+            }
+        }
+        lines.truncate(FINDINGS_MAX);
+        lines
+    }
+
+    /// `None` if the agent has only a sandbox's credentials, which cannot read providers.
+    fn diagnosis<'a>(&self, agent: &'a Agent, client: &'a ClientArgs) -> Option<Diagnosis<'a>> {
+        if self.args.uses_operators_login() {
+            Diagnosis::new(agent, client)
+        } else {
+            None
+        }
     }
 
     /// Starts an agent for `sandbox`, runs the command, and stops the agent.
@@ -277,6 +303,11 @@ impl AgentRunArgs {
         for login in agent.logins_required() {
             hints::warn(&[login.to_string()]);
         }
+        if self.verbose
+            && let Some(diagnosis) = self.diagnosis(&agent, client)
+        {
+            Box::pin(diagnosis.log_unused_base_urls()).await;
+        }
 
         let status = match self.isolation.plan(client, &self.args) {
             Some(isolated) => isolated
@@ -303,10 +334,13 @@ impl AgentRunArgs {
             }
         };
         report_blocked_hosts(&agent);
-        let ending = status.map(|status| Ending {
-            status,
-            findings: self.findings(&agent, sandbox, status),
-        });
+        let ending = match status {
+            Ok(status) => Ok(Ending {
+                status,
+                findings: Box::pin(self.findings(&agent, sandbox, client, status)).await,
+            }),
+            Err(error) => Err(error),
+        };
 
         // Programs that the command started may still be running.
         if !agent.shutdown(SHUTDOWN_GRACE).await {

@@ -1,7 +1,7 @@
 //! What `agent run` tells its user: the decisions with `-v`, and the last lines of a failed run.
 
 use axum::Router;
-use axum::http::{StatusCode, Uri};
+use axum::http::{HeaderMap, StatusCode, Uri};
 use evermint_harness::CommandResult;
 use tokio::net::TcpListener;
 
@@ -12,7 +12,8 @@ const LIVE_KEY: &str = "the-live-key";
 const CURL: &str = r#"curl -sSf --noproxy '' -x "$HTTPS_PROXY""#;
 const WITH_KEY: &str = r#"-H "authorization: Bearer $CRM_KEY""#;
 
-/// A replica with the provider `crm`, whose API responds with the status in a request's path.
+/// A replica with the provider `crm`, whose API responds with the status in a request's
+/// header `x-status`, or else in its path.
 struct Crm {
     env: TestEnv,
     host: String,
@@ -20,12 +21,19 @@ struct Crm {
 
 impl Crm {
     async fn start() -> Self {
-        let respond = async |uri: Uri| uri.path()[1..].parse().unwrap_or(StatusCode::OK);
+        Self::start_in(TestEnv::start().await).await
+    }
+
+    async fn start_in(env: TestEnv) -> Self {
+        let respond = async |uri: Uri, headers: HeaderMap| {
+            let header = headers.get("x-status").map(|value| value.to_str().unwrap());
+            let status = header.unwrap_or(&uri.path()[1..]);
+            status.parse().unwrap_or(StatusCode::OK)
+        };
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
         tokio::spawn(axum::serve(listener, Router::new().fallback(respond)).into_future());
 
-        let env = TestEnv::start().await;
         let profile = format!(
             "id: crm\ncredentials: [{{name: key, env_vars: [CRM_KEY], auth_style: bearer}}]\n\
              endpoints: [{{host: 127.0.0.1, port: {port}}}]\n\
@@ -356,5 +364,169 @@ async fn the_table_of_calls_does_not_give_an_allow_rule_as_the_reason_for_a_refu
         table.contains("attachment: not covered by allow GET /200"),
         "{table}"
     );
+    crm.env.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_run_with_a_refused_key_says_that_its_command_is_failing_and_why() {
+    let env = TestEnv::start_without_auth(|dir, settings| {
+        let key = dir.join("vault-key");
+        std::fs::write(&key, LIVE_KEY).unwrap();
+        let line = serde_json::json!({"command": ["/bin/cat", key]});
+        let line = serde_json::from_value(line).unwrap();
+        settings.exec_commands.insert("vault".to_owned(), line);
+    });
+    let crm = Crm::start_in(env.await).await;
+    let create = "provider create read --type=crm --command=vault";
+    crm.env.cli().run(create).succeeds();
+    std::fs::remove_file(crm.env.path().join("vault-key")).unwrap();
+
+    let ran = crm.run(&["--provider=read"], &format!("{CURL} {WITH_KEY} $API/401"));
+
+    let [refusal, cause] = last_lines(&ran)[..] else {
+        panic!("{}", ran.err);
+    };
+    assert!(refusal.contains("its command is failing"), "{refusal}");
+    // This line has the text that sandboxes can read.
+    assert!(!refusal.contains("No such file"), "{refusal}");
+    assert!(cause.contains("No such file"), "{cause}");
+    crm.env.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_fetch_that_read_only_refuses_ends_with_read_code() {
+    let crm = Crm::start().await;
+    // Like git, the script first tries without a login, and fails with status 128.
+    let fetch = format!(
+        "{CURL} -A git/2.47 -H 'x-status: 401' $API/app.git/info/refs
+         {CURL} -A git/2.47 {WITH_KEY} -H 'content-type: application/x-git-upload-pack-request' \
+             -d 0000 $API/app.git/git-upload-pack || exit 128"
+    );
+    let refused = crm
+        .run(&["--provider=crm", "--access=read-only"], &fetch)
+        .fails_with(128, "the access level read-code allows it");
+    assert!(
+        matches!(last_lines(&refused)[..], [line] if line.ends_with("use --access crm:read-code")),
+        "{}",
+        refused.err
+    );
+    crm.run(&["--provider=crm", "--access=crm:read-code"], &fetch)
+        .succeeds();
+
+    for (path, is_named) in [
+        ("app.git/info/lfs/objects/batch", true),
+        ("graphql", true),
+        ("app.git/git-receive-pack", false),
+    ] {
+        let script = format!("{CURL} {WITH_KEY} -d '{{}}' $API/{path}");
+        let ran = crm.run(&["--provider=crm", "--access=read-only"], &script);
+        let line = last_lines(&ran)[0];
+        assert_eq!(line.contains("read-code"), is_named, "{line}");
+    }
+    crm.env.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rejected_call_names_the_route_that_replaced_its_model() {
+    let crm = Crm::start().await;
+    let route = "inference set --provider=crm --model=m-1 --no-check";
+    crm.env.cli().run(route).succeeds();
+
+    for (model, status, is_named) in [
+        ("m-2", 400, true),
+        ("m-2", 404, true),
+        ("m-2", 429, false),
+        ("m-1", 400, false),
+    ] {
+        let script = format!(
+            r#"curl -sSf -H 'x-status: {status}' $OPENAI_BASE_URL/chat/completions -d '{{"model": "{model}"}}'"#
+        );
+        let ran = crm.run(&["--provider=crm"], &script);
+        let line = last_lines(&ran)[0];
+        let hint = "route inference.local replaced the program's model with m-1";
+        assert_eq!(line.contains(hint), is_named, "{line}");
+    }
+    crm.env.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_refusal_names_the_variable_of_a_header_with_the_keys_owner() {
+    let crm = Crm::start().await;
+    for (header, status, variable) in [
+        ("OpenAI-Organization", 401, "OPENAI_ORG_ID"),
+        ("OpenAI-Project", 401, "OPENAI_PROJECT_ID"),
+        ("x-goog-user-project", 403, "GOOGLE_CLOUD_QUOTA_PROJECT"),
+    ] {
+        let script = format!("{CURL} {WITH_KEY} -H '{header}: former-owner' $API/{status}");
+        let ran = crm.run(&["--provider=crm"], &script);
+        assert!(last_lines(&ran)[0].contains(variable), "{}", ran.err);
+        assert!(!ran.err.contains("former-owner"), "{}", ran.err);
+    }
+    crm.env.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_base_url_that_the_program_does_not_get_is_named_only_if_it_may_matter() {
+    const HINT: &str = "without a route the agent does not give the program that URL";
+
+    let crm = Crm::start().await;
+    let (_, port) = crm.host.split_once(':').unwrap();
+    let profile = format!(
+        "id: regional\ncredentials: [{{name: key, env_vars: [CRM_KEY], auth_style: bearer}}]\n\
+         config: [{{name: CRM_BASE_URL, aliases: [base_url], format: url}}]\n\
+         endpoints: [{{host: 127.0.0.1, port: {port}}}, {{host: localhost, port: {port}}}]\n\
+         inference: [{{base_url: 'http://127.0.0.1:{port}/v1', base_url_from: [CRM_BASE_URL]}}]\n"
+    );
+    crm.env.write("regional.yaml", &profile);
+    crm.env.write("key", LIVE_KEY);
+    for line in [
+        "provider profile import regional.yaml",
+        &format!(
+            "provider create eu --type=regional --credential=CRM_KEY=@key --config=base_url=http://localhost:{port}/v1"
+        ),
+        "provider create openai --type=openai --credential=OPENAI_API_KEY=@key --config=base_url=https://eu.api.openai.com/v1",
+    ] {
+        crm.env.cli().run(line).succeeds();
+    }
+
+    let at_default = format!("{CURL} {WITH_KEY} $API/401");
+    let at_base_url = format!("{CURL} {WITH_KEY} http://localhost:{port}/401");
+    for (options, script, is_named) in [
+        (&["--provider=openai", "-v"][..], "true", true),
+        (&["--provider=openai"], "true", false),
+        (&["--provider=eu"], &at_default, true),
+        (&["--provider=eu"], &at_base_url, false),
+    ] {
+        let ran = crm.run(options, script);
+        assert_eq!(ran.err.contains(HINT), is_named, "{script}\n{}", ran.err);
+    }
+
+    let ran = crm.run(&["--provider=openai", "-v"], "true");
+    for part in ["eu.api.openai.com", "set OPENAI_BASE_URL"] {
+        assert!(ran.err.contains(part), "{}", ran.err);
+    }
+    crm.env.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failed_run_that_left_a_provider_for_azure_unused_suggests_isolate() {
+    let crm = Crm::start().await;
+    for line in [
+        "sandbox create search",
+        "sandbox attach search crm --variable=CRM_KEY=AZURE_SEARCH_TOKEN",
+    ] {
+        crm.env.cli().run(line).succeeds();
+    }
+
+    let used = format!(r#"{CURL} -H "authorization: Bearer $AZURE_SEARCH_TOKEN" $API/200; exit 1"#);
+    for (script, is_suggested) in [("exit 1", true), ("true", false), (&used, false)] {
+        let ran = crm.run(&["--sandbox=search"], script);
+        assert_eq!(
+            ran.err.contains("add --isolate"),
+            is_suggested,
+            "{script}\n{}",
+            ran.err
+        );
+    }
     crm.env.stop().await;
 }

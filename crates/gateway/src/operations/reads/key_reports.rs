@@ -12,6 +12,7 @@ use evermint_core::credential::{Credential, EarlyMintRefusal, Reason};
 use evermint_core::destinations::ProviderDestinations;
 use evermint_core::profile::catalog::CatalogEntry;
 use evermint_core::refused_key::{self, KeyOutcome};
+use evermint_core::suggest;
 use evermint_core::time::Stamp;
 use evermint_core::version::Feature;
 
@@ -73,6 +74,18 @@ impl Operations {
     pub(crate) fn remedy_for_refused(&self, credential: &Credential) -> Option<String> {
         let state = self.state();
         let provider = state.providers.get(&credential.id.provider)?;
+
+        // The command's error output is not for sandboxes, so only `explain` has it.
+        let is_failing = credential.refresh.as_ref().is_some_and(|r| r.failures > 0);
+        if credential.has_key_command()
+            && is_failing
+            && let Some(advice) = advice_for_programs(credential, provider, None)
+        {
+            let explain = suggest!("explain {}", provider.name).in_workspace(&provider.workspace);
+            return Some(format!(
+                "its command is failing ({explain} shows why), so no newer key was read; {advice}"
+            ));
+        }
         if credential.is_key() {
             return Some(refused_key::remedy(provider, credential));
         }
