@@ -60,8 +60,9 @@ impl Team<'_> {
         self.owner = owner;
         self.is_main_route_current = false;
 
+        // `--command` excludes `--credential`, so only a file can move a subscription key with it.
         let follows = self.subscription.iter().any(|s| s.follows_base_url);
-        if !is_by_base_url {
+        if !is_by_base_url || (follows && matches!(self.source, Source::Command(..))) {
             self.has_named_server = true;
             self.run_complete(&(line + &own_setting)).await?;
             if self.kind != Kind::Company && !follows && self.dice.one_in(2) {
