@@ -40,8 +40,7 @@ impl Profiles for Services {
             *rank += 1;
             let profile = v1::Profile {
                 shadowed: *rank > 1,
-                yaml: String::new(),
-                ..encode(found)
+                ..encode_without_yaml(found)
             };
             (format!("{id} {rank}"), profile)
         });
@@ -202,6 +201,14 @@ fn encode_finding(found: ProfileFinding) -> v1::ProfileFinding {
 }
 
 fn encode(found: &CatalogEntry) -> v1::Profile {
+    v1::Profile {
+        yaml: write(found.profile()),
+        ..encode_without_yaml(found)
+    }
+}
+
+/// An entry of a list.
+fn encode_without_yaml(found: &CatalogEntry) -> v1::Profile {
     let profile = found.profile();
     let source = match found {
         CatalogEntry::Builtin(_) => v1::ProfileSource::BuiltIn,
@@ -231,7 +238,7 @@ fn encode(found: &CatalogEntry) -> v1::Profile {
         keys: keys.map(ToString::to_string).collect(),
         strategies: strategies.into_iter().map(str::to_owned).collect(),
         shadowed: false,
-        yaml: write(profile),
+        yaml: String::new(),
         tested: note("tested").to_owned(),
         verified: note("verified").to_owned(),
         sources: note("sources").lines().map(str::to_owned).collect(),
