@@ -105,9 +105,6 @@ pub enum ServerError {
     /// The certificate or its key is invalid.
     #[error(transparent)]
     Tls(#[from] evermint_tls::Error),
-    /// The descriptors of the API are invalid.
-    #[error("reflection cannot be served: {0}")]
-    Reflection(#[from] tonic_reflection::server::Error),
 }
 
 /// Serves the API on `listener` until `shutdown`. Running calls then have a few seconds to finish;
@@ -168,7 +165,7 @@ async fn run(
     let operations = Arc::new(operations);
 
     let (reporter, health_service) = tonic_health::server::health_reporter();
-    let routes = routes(&operations, &middleware, health_service)?;
+    let routes = routes(&operations, &middleware, health_service);
     let local = Arc::clone(&routes);
     let local = Router::new().fallback(move |request: Request| local.answer(request));
     config.local.start(local.into(), Arc::clone(&middleware));
@@ -253,7 +250,7 @@ fn routes(
     operations: &Arc<Operations>,
     middleware: &Arc<Middleware>,
     health: HealthServer<impl Health>,
-) -> Result<Arc<Routes>, ServerError> {
+) -> Arc<Routes> {
     let services = Services {
         operations: Arc::clone(operations),
     };
@@ -263,6 +260,8 @@ fn routes(
             $server::new(services.clone()).max_decoding_message_size(max)
         };
     }
+    // Reflection decodes all descriptors, and most replicas never get a call for it.
+    const VALID: &str = "the compiled descriptors are valid";
     let reflection = || {
         tonic_reflection::server::Builder::configure()
             .register_encoded_file_descriptor_set(evermint_proto::FILE_DESCRIPTOR_SET)
@@ -290,9 +289,9 @@ fn routes(
         .add_service(limited!(KeysServer))
         .add_service(limited!(AuditServer))
         .add_service(health)
-        .add_service(reflection().build_v1()?)
-        .add_service(reflection().build_v1alpha()?);
-    Ok(Arc::new(routes))
+        .add_lazy_service(move || reflection().build_v1().expect(VALID))
+        .add_lazy_service(move || reflection().build_v1alpha().expect(VALID));
+    Arc::new(routes)
 }
 
 /// Reads certificate and key, and reads them again whenever the files change, until the server

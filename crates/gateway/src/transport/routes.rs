@@ -4,7 +4,7 @@
 //! router, which allocates several times per request.
 
 use std::convert::Infallible;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use axum::Router;
 use axum::body::Body;
@@ -59,6 +59,17 @@ impl Routes {
         S: Service<Request, Future = GrpcFuture> + NamedService + Clone + Send + Sync + 'static,
     {
         let call = move |request| service.clone().call(request);
+        self.grpc.push((S::NAME, Box::new(call)));
+        self
+    }
+
+    /// Like [`add_service`](Self::add_service), but builds the service at its first call.
+    pub(crate) fn add_lazy_service<S>(mut self, build: impl FnOnce() -> S + Send + 'static) -> Self
+    where
+        S: Service<Request, Future = GrpcFuture> + NamedService + Clone + Send + Sync + 'static,
+    {
+        let service = LazyLock::new(build);
+        let call = move |request| S::clone(&service).call(request);
         self.grpc.push((S::NAME, Box::new(call)));
         self
     }
