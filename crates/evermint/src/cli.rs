@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context, Result};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
-use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use clap::{ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 use evermint_cli::cluster::health;
 pub use evermint_cli::common::context::ClientContext;
 use evermint_cli::common::gateways::ClientArgs;
@@ -199,11 +199,14 @@ where
 {
     let args: Vec<std::ffi::OsString> = args.into_iter().map(Into::into).collect();
 
-    // Only the command that runs needs its options adjusted.
-    let matches = declared_command()
-        .mut_subcommands(|command| command.defer(adjust_options))
-        .try_get_matches_from(&args)
-        .map_err(|error| hide(reformat_help(&args, error)))?;
+    let matches = match match_single_command(&args) {
+        Some(matches) => matches,
+        // Only the command that runs needs its options adjusted.
+        None => declared_command()
+            .mut_subcommands(|command| command.defer(adjust_options))
+            .try_get_matches_from(&args)
+            .map_err(|error| hide(reformat_help(&args, error)))?,
+    };
     let mut cli = Cli::from_arg_matches(&matches)?;
     cli.given = GivenOptions::from_matches(&matches);
 
@@ -240,6 +243,44 @@ where
         .context
         .or_else(|| std::env::var("EVERMINT_CONTEXT").ok());
     Ok(cli)
+}
+
+/// Matches `args` against only the top-level command that they begin with, because declaring the
+/// options of all commands takes longer than most commands run.
+///
+/// Returns `None` for rare commands, errors and help, which are left to the whole command line.
+fn match_single_command(args: &[std::ffi::OsString]) -> Option<ArgMatches> {
+    fn group<T: Subcommand>(command: clap::Command) -> clap::Command {
+        T::augment_subcommands(command.subcommand_required(true))
+    }
+
+    let name = args.get(1)?.to_str()?;
+    let declare: fn(clap::Command) -> clap::Command = match name {
+        "agent" => group::<agent::AgentCommand>,
+        "apply" => apply::ApplyArgs::augment_args,
+        "audit" => audit::AuditArgs::augment_args,
+        "client" => group::<client::ClientCommand>,
+        "cluster" => group::<cluster::ClusterCommand>,
+        "connector" => group::<ConnectorCommand>,
+        "context" => group::<ContextCommand>,
+        "credential" => group::<helpers::CredentialCommand>,
+        "diff" => apply::DiffArgs::augment_args,
+        "explain" => explain::ExplainArgs::augment_args,
+        "export" => ListArgs::augment_args,
+        "health" => health::HealthArgs::augment_args,
+        "inference" => group::<inference::InferenceCommand>,
+        "provider" => group::<provider::ProviderCommand>,
+        "sandbox" => group::<sandbox::SandboxCommand>,
+        _ => return None,
+    };
+
+    ClientArgs::augment_args(clap::Command::new("evermint"))
+        .version(env!("CARGO_PKG_VERSION"))
+        .propagate_version(true)
+        .mut_args(|arg| with_variable(arg, "EVERMINT_"))
+        .subcommand(adjust_options(declare(clap::Command::new(name.to_owned()))))
+        .try_get_matches_from(args)
+        .ok()
 }
 
 /// If `error` is a help text, parses `args` again with a command that has our layout of that text.

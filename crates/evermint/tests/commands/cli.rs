@@ -42,6 +42,25 @@ fn the_command_line_is_sound() {
     cli::command().debug_assert();
 }
 
+/// If a line begins with its command, the program declares the options of only that command.
+#[test]
+fn each_example_means_the_same_with_an_option_before_and_after_its_command() {
+    let parsed = |option_at: usize, words: &[&str]| {
+        let mut words = words.to_vec();
+        words.insert(option_at, "--deadline=9s");
+        // clap also lists the option's group, but only if the option comes first.
+        format!("{:?}", cli::parse(words).unwrap()).replace(r#""ClientArgs": CommandLine, "#, "")
+    };
+
+    for line in include_str!("../../src/examples.txt").lines() {
+        let words: Vec<_> = line.split(' ').collect();
+        let first_option = words.iter().position(|word| word.starts_with('-'));
+
+        let after = parsed(first_option.unwrap_or(words.len()), &words);
+        assert_eq!(after, parsed(1, &words), "{line}");
+    }
+}
+
 #[test]
 fn both_spellings_of_a_command_are_understood() {
     let configure = "idp --credential-key T --strategy oauth2-refresh-token --token-url https://i/t \
