@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::test_env::{CommandResult, TestEnv, program, run_with_input};
+use crate::test_env::{CommandResult, TestEnv, is_exhaustive, program, run_with_input};
 
 /// Runs a command without the variables of the site, outside of its directory.
 fn bare(env: &TestEnv, line: &str) -> CommandResult {
@@ -364,7 +364,9 @@ impl Clusters {
 #[tokio::test(flavor = "multi_thread")]
 async fn every_combination_of_flags_variables_and_context_follows_the_manual() {
     let clusters = Clusters::start().await;
-    for given in Given::all() {
+    // No option has seven values, so the sample has each value of each option.
+    let step = if is_exhaustive() { 1 } else { 7 };
+    for given in Given::all().into_iter().step_by(step) {
         let read = clusters.run(given, "whoami -o json");
         let write = clusters.run(given, "sandbox delete absent");
         let Some(target) = given.documented_target() else {

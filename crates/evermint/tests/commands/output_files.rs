@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 
 use crate::docs::{blocks, shell};
-use crate::test_env::{CommandResult, TestEnv, run_with_input};
+use crate::test_env::{CommandResult, TestEnv, is_exhaustive, run_with_input};
 
 const PRIVATE_KEY: &str = include_str!("../../../gateway/tests/tls/server.key");
 const HEX: &str = "8f3a1c07b2e4d95f60718293a4b5c6d7e8f9011223344556677889900aabbccd";
@@ -126,7 +126,9 @@ async fn no_command_overwrites_a_key_the_settings_a_backup_or_its_login() {
             if file == "backup" && command.contains("backup") {
                 continue;
             }
-            for path in [file, "link"] {
+            // The sample follows a link to only one of the files.
+            let link = (is_exhaustive() || file == "kek").then_some("link");
+            for path in std::iter::once(file).chain(link) {
                 let ran = operator.run(command, path);
                 let is_refused = ran.err.contains("not overwritten") || ran.err.contains("exists");
                 assert!(

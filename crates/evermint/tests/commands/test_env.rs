@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use evermint::settings::Settings;
 use evermint::wire::RunningReplica;
-use evermint_harness::{Cli, launch};
+use evermint_harness::{Cli, eventually, launch};
 pub(crate) use evermint_harness::{CommandResult, run_with_input};
 use evermint_issuer::{Client, Config, Handle, Issuer, Running};
 use serde_json::Value;
@@ -73,6 +73,8 @@ impl TestEnv {
             insecure_loopback: true,
             ..Settings::default()
         };
+        // A replica assigns and stores each shard at its start.
+        settings.cluster.shards = 16;
         evermint_server::new_cluster::init(&settings).await.unwrap();
         change(dir.path(), &mut settings);
         let is_plain = settings.api_tls_cert.is_none();
@@ -85,12 +87,23 @@ impl TestEnv {
             replica,
         };
         if is_plain {
-            env.run_until(&["cluster", "status"], |ran| ran.code == Some(0))
-                .await;
-            env.run_until(&["provider", "list", "-o=json"], |ran| ran.code == Some(0))
-                .await;
+            env.until_healthy().await;
         }
         env
+    }
+
+    /// Waits until the replica serves reads and accepts writes.
+    async fn until_healthy(&self) {
+        let (http, url) = (plain_http(), format!("{}/healthz", self.console_url()));
+        eventually("a healthy replica", TIMEOUT, async || {
+            let response = http.get(&url).send().await.map_err(|e| e.to_string())?;
+            if response.status().is_success() {
+                Ok(())
+            } else {
+                Err(response.text().await.unwrap_or_default())
+            }
+        })
+        .await;
     }
 
     pub(crate) async fn stop(self) {
@@ -196,6 +209,18 @@ pub(crate) async fn start_replica(settings: Settings) -> anyhow::Result<RunningR
         host.into_iter().collect(),
     ));
     tokio::time::timeout(TIMEOUT, starting).await?
+}
+
+/// Whether a test with hundreds of commands tries all of its combinations, and not only a sample.
+/// `.ci/run` sets the variable.
+pub(crate) fn is_exhaustive() -> bool {
+    std::env::var_os("EXHAUSTIVE").is_some()
+}
+
+/// A client for plain HTTP. It does not read the system's root certificates, which is slow.
+fn plain_http() -> reqwest::Client {
+    let builder = reqwest::Client::builder().no_proxy().tls_certs_only([]);
+    builder.build().unwrap()
 }
 
 /// The command line of a user who has no cluster yet.

@@ -196,6 +196,11 @@ impl Drop for Harness {
     }
 }
 
+/// The number of random sequences of a test: `SEEDS`, which `.ci/run` sets, or else `default`.
+pub(crate) fn seeds(default: u64) -> u64 {
+    std::env::var("SEEDS").map_or(default, |seeds| seeds.parse().unwrap())
+}
+
 /// Plain, without a token, and with short waits.
 pub(crate) fn config() -> Config {
     Config {

@@ -8,6 +8,7 @@
 )]
 
 use std::collections::BTreeMap;
+use std::sync::LazyLock;
 
 use evermint_core::apply::apply;
 use evermint_core::client::{ClientAuthMethod, ClientBinding, ClientConfig, ClientSecret};
@@ -31,6 +32,12 @@ use evermint_core::version::{FEATURE_LEVEL, Feature};
 pub const START: UnixMs = UnixMs(1_000_000);
 pub const SESSION: SessionId = SessionId(77);
 pub const REPLICA: ReplicaId = ReplicaId(1);
+
+/// A world checks its whole state after each of its first commands, and then at this interval.
+const CHECK_EVERY: u128 = 50;
+
+/// `.ci/run` sets this variable, so that long histories are checked after each command too.
+static IS_EXHAUSTIVE: LazyLock<bool> = LazyLock::new(|| std::env::var_os("EXHAUSTIVE").is_some());
 
 pub struct World {
     pub state: State,
@@ -84,7 +91,11 @@ pub fn bootstrap_key() -> WrappedKey {
 
 pub fn bootstrap() -> Command {
     Command::Bootstrap(Bootstrap {
-        settings: Settings::default(),
+        // Each shard is a record that the checks encode and decode after every command.
+        settings: Settings {
+            shards: 16,
+            ..Settings::default()
+        },
         data_key: DataKeyId(1),
         wrapped: bootstrap_key(),
         installation: InstallationId(1),
@@ -224,14 +235,26 @@ impl World {
         invariant::check_refusal(&before, &self.state, &proposal.command, &answer.outcome).unwrap();
 
         // The checks take a time that grows with the state, and some tests fill it up to a limit.
-        if self.state.keys().nth(800).is_some() && !self.requests.is_multiple_of(50) {
+        let is_sampled = self.requests.is_multiple_of(CHECK_EVERY);
+        if !is_sampled && self.state.keys().nth(800).is_some() {
             return answer.outcome;
         }
-        invariant::check(&self.state).unwrap();
         invariant::check_step(&before, &self.state).unwrap();
+        if !is_sampled && self.requests > CHECK_EVERY && !*IS_EXHAUSTIVE {
+            return answer.outcome;
+        }
+
+        invariant::check(&self.state).unwrap();
+
+        // Equal objects have equal records, and comparing them is cheaper than encoding them.
         let has_same_shards = before.shards == self.state.shards;
-        let keys = before.keys().chain(self.state.keys());
-        let keys = keys.filter(|key| !(has_same_shards && matches!(key, Key::Shard(_))));
+        let may_differ = |key: &Key| match key {
+            Key::Shard(_) => !has_same_shards,
+            Key::Answer(id) => before.answers.get(id) != self.state.answers.get(id),
+            Key::Audit(number) => before.audit.get(number) != self.state.audit.get(number),
+            _ => true,
+        };
+        let keys = before.keys().chain(self.state.keys()).filter(may_differ);
         for key in std::collections::BTreeSet::from_iter(keys) {
             assert!(
                 touched.contains(&key) || before.record(&key) == self.state.record(&key),
@@ -243,9 +266,8 @@ impl World {
 
     #[track_caller]
     pub fn done(&mut self, command: Command) {
-        let text = format!("{command:?}");
-        if let Err(refusal) = self.propose(command) {
-            panic!("{text}: {refusal}");
+        if let Err(refusal) = self.propose(command.clone()) {
+            panic!("{command:?}: {refusal}");
         }
     }
 

@@ -7,7 +7,7 @@ use evermint_issuer::{Client, Fault, Mode};
 use serde_json::{Value, json};
 
 use crate::docs::shell;
-use crate::test_env::{CommandResult, TestEnv, run_with_input};
+use crate::test_env::{CommandResult, TestEnv, is_exhaustive, run_with_input};
 
 /// A cluster, by index, and one of its workspaces.
 type Place = (usize, &'static str);
@@ -142,7 +142,12 @@ impl World {
 
     /// Crosses the place of the problem with the place that the pasting shell points to. Each way
     /// to reach the first also meets each way to point to the second.
+    ///
+    /// The sample has each of these ways once, with a shell that points to the other workspace or
+    /// to the other cluster.
     fn incidents(&self) -> Vec<Incident<'_>> {
+        const SAMPLE: [(usize, usize); 4] = [(0, 1), (1, 3), (2, 0), (3, 2)];
+
         let mut incidents = Vec::new();
         for (row, place) in PLACES.into_iter().enumerate() {
             let programs = [
@@ -152,6 +157,10 @@ impl World {
                 format!("{} evermint", self.variables(place)),
             ];
             for (column, other) in PLACES.into_iter().enumerate() {
+                if !is_exhaustive() && !SAMPLE.contains(&(row, column)) {
+                    continue;
+                }
+
                 let name = context(other);
                 let defaults = [
                     format!("evermint context use {name}"),

@@ -20,6 +20,7 @@ use super::backends::{Product, add_backend};
 use super::*;
 use crate::calls::{answer, bearer};
 use crate::clients::{GRANT, post};
+use crate::harness::seeds;
 use crate::json::JsonApi;
 
 /// The methods that a backend may call. This list is independent of the gateway's own table.
@@ -139,8 +140,9 @@ fn records_of_others(state: &State) -> BTreeMap<Key, Vec<u8>> {
         _ => false,
     };
     state
-        .records()
-        .filter(|(key, _)| is_of_others(key))
+        .keys()
+        .filter(is_of_others)
+        .map(|key| (key.clone(), state.record(&key).unwrap()))
         .collect()
 }
 
@@ -346,10 +348,9 @@ fn each_method_has_a_decision() {
 
 #[tokio::test]
 async fn no_sequence_of_calls_gives_a_backend_a_token() {
-    let seeds = std::env::var("SEEDS").map_or(3, |seeds| seeds.parse().unwrap());
     let (mut responses, mut secrets, mut succeeded) = (0, 0, BTreeSet::new());
 
-    for seed in 0..seeds {
+    for seed in 0..seeds(1) {
         let product = Product::start().await;
         let rival = add_backend(&product.world, "rival", json!({"providers": ["private"]})).await;
         let sandbox = json!({"name": "rivals", "providers": ["private"], "ttl_ms": 3_600_000});

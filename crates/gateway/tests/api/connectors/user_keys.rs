@@ -7,6 +7,7 @@ use evermint_core::version::Feature;
 
 use super::backends::Product;
 use super::*;
+use crate::harness::seeds;
 
 const KEYS: &str = "/v1/connectors/keys";
 
@@ -321,7 +322,7 @@ async fn no_sequence_of_commands_sends_a_stored_key_to_another_host() {
     ];
 
     let mut accepted = BTreeSet::new();
-    for seed in 0..4_u64 {
+    for seed in 0..seeds(2) {
         let p = Product::start().await;
         if seed % 2 == 1 {
             done(

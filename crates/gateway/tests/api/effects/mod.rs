@@ -23,7 +23,7 @@ use crate::access::guarded;
 use crate::calls::{answer, bearer, sandbox_token};
 use crate::clients::http;
 use crate::connectors::{self, Browser, Issuer};
-use crate::harness::{Harness, client_credentials, credentials, strings};
+use crate::harness::{Harness, client_credentials, credentials, seeds, strings};
 use crate::idp::{AUDIENCE, ISSUER, claims};
 use crate::json::JsonApi;
 use crate::workspaces::{A, B, Kind, PODS, Teams, Way, rule};
@@ -276,48 +276,82 @@ fn a_public_key_that_begins_like_a_jwt_is_not_a_secret() {
     assert!(has_secret(b"\x0aeyJhbGciOiJFZERTQSJ9.eyJzdWIiOiJhIn0.c2ln"));
 }
 
-/// Creates everything that calls need and may have deleted or changed.
-async fn restore(harness: &Harness, workspace: &'static str) {
+/// Creates everything that calls need and may have deleted or changed. `complete` is an earlier
+/// state that had it all: objects that have not changed since then are left alone.
+async fn restore(harness: &Harness, workspace: &'static str, complete: Option<&State>) {
     let now = || Now {
         state: harness.cluster.committed(),
         workspace,
         n: 0,
         confirmation: String::new(),
     };
-    for (path, request) in [
-        ("Providers/CreateProvider", provider(&now(), "p")),
-        ("Providers/CreateProvider", provider(&now(), "spare")),
-        ("Providers/CreateProvider", provider(&now(), "refreshed")),
-        // A new refresh forgets when sandboxes have reported tokens.
-        ("Refreshes/DeleteRefresh", credential(&now(), "TOKEN")),
-        ("Refreshes/ConfigureRefresh", refresh(&now(), "TOKEN")),
-        ("Refreshes/ConfigureRefresh", refresh(&now(), "UNREAD")),
-        ("Inference/SetRoute", route(&now(), "m")),
-        ("Sandboxes/CreateSandbox", sandbox(&now(), "box")),
-        ("Sandboxes/CreateSandbox", sandbox(&now(), "spare")),
-        ("Sandboxes/AttachProvider", attachment(&now(), "p")),
-        ("Sandboxes/DetachProvider", attachment(&now(), "spare")),
-        ("Clients/CreateClient", client(&now(), "spare")),
-        ("Connectors/CreateConnector", connector(&now(), "app")),
-        ("Connectors/CreateConnector", connector(&now(), "unused")),
-        (
-            "Connectors/CreateConnector",
-            v1::CreateConnectorRequest {
+    let state = now().state;
+    let has_changed = |is_same: fn(&State, &State) -> bool| {
+        complete.is_none_or(|complete| !is_same(complete, &state))
+    };
+    let has_other_providers =
+        has_changed(|a, b| a.providers == b.providers && a.credentials == b.credentials);
+    let mut calls = Vec::new();
+
+    if has_other_providers {
+        let place = Workspace::new(workspace).unwrap();
+        let is_missing = |name: &&str| {
+            let name = Name::new(*name).unwrap();
+            state.provider_named(&place, &name).is_none()
+        };
+        for name in ["p", "spare", "refreshed"].into_iter().filter(is_missing) {
+            calls.push(("Providers/CreateProvider", provider(&now(), name)));
+        }
+        for name in ["app", "unused"].into_iter().filter(is_missing) {
+            calls.push(("Connectors/CreateConnector", connector(&now(), name)));
+        }
+        if is_missing(&"keys") {
+            let request = v1::CreateConnectorRequest {
                 workspace: workspace.to_owned(),
                 name: "keys".to_owned(),
                 r#type: "openai".to_owned(),
                 ..Default::default()
-            }
-            .encode_to_vec(),
-        ),
-        // A new connection has no rotation that is due.
-        ("Connectors/DeleteConnection", connection(&now())),
-        ("Connectors/ImportConnections", import(&now(), "ann")),
-        ("Webhooks/CreateWebhook", webhook(&now(), "spare")),
-        ("Webhooks/DeleteWebhook", named(&now(), "new")),
-        ("Profiles/ImportProfiles", profiles(&now(), false, "spare")),
-        ("Profiles/ImportProfiles", profiles(&now(), true, "spare")),
-    ] {
+            };
+            calls.push(("Connectors/CreateConnector", request.encode_to_vec()));
+        }
+        calls.extend([
+            // A new refresh forgets when sandboxes have reported tokens.
+            ("Refreshes/DeleteRefresh", credential(&now(), "TOKEN")),
+            ("Refreshes/ConfigureRefresh", refresh(&now(), "TOKEN")),
+            ("Refreshes/ConfigureRefresh", refresh(&now(), "UNREAD")),
+            // A new connection has no rotation that is due.
+            ("Connectors/DeleteConnection", connection(&now())),
+            ("Connectors/ImportConnections", import(&now(), "ann")),
+        ]);
+    }
+    if has_changed(|a, b| a.routes == b.routes) {
+        calls.push(("Inference/SetRoute", route(&now(), "m")));
+    }
+    if has_changed(|a, b| a.sandboxes == b.sandboxes) {
+        calls.extend([
+            ("Sandboxes/CreateSandbox", sandbox(&now(), "box")),
+            ("Sandboxes/CreateSandbox", sandbox(&now(), "spare")),
+            ("Sandboxes/AttachProvider", attachment(&now(), "p")),
+            ("Sandboxes/DetachProvider", attachment(&now(), "spare")),
+        ]);
+    }
+    if has_changed(|a, b| a.clients == b.clients) {
+        calls.push(("Clients/CreateClient", client(&now(), "spare")));
+    }
+    if has_changed(|a, b| a.webhooks == b.webhooks) {
+        calls.extend([
+            ("Webhooks/CreateWebhook", webhook(&now(), "spare")),
+            ("Webhooks/DeleteWebhook", named(&now(), "new")),
+        ]);
+    }
+    if has_changed(|a, b| a.profiles == b.profiles) {
+        calls.extend([
+            ("Profiles/ImportProfiles", profiles(&now(), false, "spare")),
+            ("Profiles/ImportProfiles", profiles(&now(), true, "spare")),
+        ]);
+    }
+
+    for (path, request) in calls {
         let path = format!("/evermint.v1.{path}");
         let admin = bearer("the-operator");
         let restored = answer(&harness.channel, &path, Some(&admin), request).await;
@@ -325,10 +359,14 @@ async fn restore(harness: &Harness, workspace: &'static str) {
             assert_eq!(status.code(), Code::AlreadyExists, "{path}: {status}");
         }
     }
-    let minted = harness
-        .cluster
-        .mint(&now().minted(), "live-minted", Duration::from_secs(3_600));
-    minted.outcome.unwrap();
+    if has_other_providers {
+        let minted =
+            harness
+                .cluster
+                .mint(&now().minted(), "live-minted", Duration::from_secs(3_600));
+        minted.outcome.unwrap();
+    }
+
     // A change of the authority takes two steps after its begin.
     while let Some(change) = now().state.cluster_ca.and_then(|a| a.change.clone()) {
         let position = change.position;
@@ -392,7 +430,7 @@ async fn try_all_acts(api: Api) {
     .await
     .unwrap();
     for workspace in WORKSPACES {
-        Box::pin(restore(&harness, workspace)).await;
+        Box::pin(restore(&harness, workspace, None)).await;
     }
     // All combinations in a fixed, mixed order: their number has no factor in common with this
     // prime number.
@@ -445,7 +483,7 @@ async fn try_all_acts(api: Api) {
         assert_eq!(effect, expected, "{told}");
         assert_eq!(done.is_ok(), is_allowed, "{told}");
         if changes {
-            Box::pin(restore(&harness, WORKSPACES[place])).await;
+            Box::pin(restore(&harness, WORKSPACES[place], Some(&now.state))).await;
         }
     }
 }
@@ -533,8 +571,8 @@ fn is_for(rule: &v1::IdentityLogin, token: &str) -> bool {
 
 #[tokio::test]
 async fn identity_rules_of_one_workspace_change_nothing_for_callers_of_another() {
-    let mut kept = 0;
-    for seed in 1..=12_u64 {
+    let (seeds, mut kept) = (seeds(3), 0);
+    for seed in 1..=seeds {
         let mut state = seed;
         // The generator of Knuth's MMIX.
         let mut roll = |sides: usize| {
@@ -577,14 +615,14 @@ async fn identity_rules_of_one_workspace_change_nothing_for_callers_of_another()
                     Way::Get(named) | Way::Bundle(named) => named,
                     Way::Exchange => None,
                 };
-                let told = format!("seed {seed}, request {n}, {way:?}, after {history:#?}");
+                let told = format_args!("seed {seed}, request {n}, {way:?}, after {history:#?}");
                 let is_operator = operators.contains(token);
                 if named == Some(other)
                     || before[n] == Some(other)
                     || is_operator && named.is_none()
                 {
                     assert_eq!(after[n], before[n], "{told}");
-                    kept += usize::from(!is_operator && after[n].is_some());
+                    kept += u64::from(!is_operator && after[n].is_some());
                 }
                 if !is_operator
                     && named.is_none()
@@ -600,7 +638,10 @@ async fn identity_rules_of_one_workspace_change_nothing_for_callers_of_another()
             before = after;
         }
     }
-    assert!(kept > 100, "only {kept} answers to workloads were at stake");
+    assert!(
+        kept * 12 > seeds * 100,
+        "only {kept} answers to workloads were at stake"
+    );
 }
 
 #[test]
