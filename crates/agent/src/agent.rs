@@ -23,7 +23,7 @@ use crate::proxy::destination::Inner;
 use crate::proxy::hints::BlockedBy;
 use crate::server::{AgentServer, ConnectionKind, bind};
 use crate::state::{AgentState, Common};
-use crate::telemetry::findings::Finding;
+use crate::telemetry::findings::{Bypass, Finding};
 use crate::telemetry::names;
 use crate::telemetry::recorder::Recording;
 use crate::{local, system};
@@ -180,7 +180,18 @@ impl Agent {
         let has_tokens =
             snapshot.credentials().next().is_some() || snapshot.routes().next().is_some();
         let recorder = self.state.recorder.as_ref();
-        recorder.map_or_else(Vec::new, |recorder| recorder.findings.lines(has_tokens))
+        recorder.map_or_else(Vec::new, |recorder| {
+            recorder.findings.lines(has_tokens, self.likely_bypass())
+        })
+    }
+
+    /// The kind of connection that would fail without the agent seeing it.
+    fn likely_bypass(&self) -> Option<Bypass> {
+        if self.state.program.get()?.is_isolated {
+            Some(Bypass::LocalService)
+        } else {
+            (!self.git_hosts().is_empty()).then_some(Bypass::SshRemote)
+        }
     }
 
     /// The providers that have credentials in the sandbox, but no route.

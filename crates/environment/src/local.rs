@@ -51,6 +51,8 @@ pub struct ProgramSettings {
     pub has_only_agents_azure_identity: bool,
     /// The providers whose tokens Azure's default credentials would yield if it were isolated.
     pub unoffered_azure_providers: Vec<String>,
+    /// Whether it has its own home directory and network.
+    pub is_isolated: bool,
 }
 
 impl LocalAgent<'_> {
@@ -108,6 +110,7 @@ impl LocalAgent<'_> {
             has_only_agents_azure_identity: self.surroundings.is_isolated
                 && of_azure == Some(Source::Agent),
             unoffered_azure_providers: self.unoffered_azure_providers(snapshot),
+            is_isolated: self.surroundings.is_isolated,
         };
         Ok((variables.into_set(), settings))
     }

@@ -144,6 +144,12 @@ impl Violation {
                     options = format!("{options} {}", allow(WEBSOCKET));
                 }
 
+                if path.ends_with("/graphql") {
+                    options += " (that path takes every query and change that the token may make, \
+                                whatever the other rules say; the access level read-code takes \
+                                only queries)";
+                }
+
                 let read_code = option("access", "read-code");
                 match self.with_read_code {
                     Some(Prospect::Allows) => format!("use {read_code}"),

@@ -25,6 +25,26 @@ pub(crate) enum Reach {
     UnofferedToken = 16,
 }
 
+/// A kind of connection that does not use the proxy.
+#[derive(Clone, Copy)]
+pub(crate) enum Bypass {
+    /// From an isolated program to `localhost`.
+    LocalService,
+    /// From git, in a sandbox with a token for a git host.
+    SshRemote,
+}
+
+impl Bypass {
+    fn hint(self) -> &'static str {
+        match self {
+            Self::LocalService => {
+                "with --isolate, a service on this machine needs --allow-local localhost:PORT"
+            }
+            Self::SshRemote => "git sends the token only to a remote with https://, not with SSH",
+        }
+    }
+}
+
 /// The kinds of failures, the most telling first. Only the newest of each kind is kept.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum FindingKind {
@@ -115,7 +135,7 @@ impl Findings {
     }
 
     /// The lines for a program that has failed. `has_tokens` says whether it could have used any.
-    pub(crate) fn lines(&self, has_tokens: bool) -> Vec<Finding> {
+    pub(crate) fn lines(&self, has_tokens: bool, bypass: Option<Bypass>) -> Vec<Finding> {
         let failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
         let mut lines: Vec<Finding> = failures
             .iter()
@@ -126,7 +146,7 @@ impl Findings {
             .collect();
 
         if lines.is_empty() && has_tokens {
-            lines.extend(self.unused_tokens());
+            lines.extend(self.unused_tokens(bypass));
         }
         lines.extend(self.unused_azure_provider());
         lines.truncate(FINDINGS_MAX);
@@ -148,7 +168,7 @@ impl Findings {
     }
 
     /// How far the program got, if it has used no token.
-    fn unused_tokens(&self) -> Option<Finding> {
+    fn unused_tokens(&self, bypass: Option<Bypass>) -> Option<Finding> {
         let text = if self.has_reached(Reach::Token) {
             return None;
         } else if self.has_reached(Reach::Handshake) && !self.has_reached(Reach::Request) {
@@ -158,8 +178,13 @@ impl Findings {
             "none of the program's calls used a provider's token; add -v to see where they went, and \
              which variables it had"
         } else {
-            "none of the program's calls reached the agent: it stopped before its first call, or it \
-             ignores HTTPS_PROXY; add -v to see which variables it had"
+            let hint = bypass.map(|bypass| format!("{}; ", bypass.hint()));
+            &format!(
+                "none of the program's calls reached the agent: it stopped before its first call, \
+                 or it ignores HTTPS_PROXY or does not pass it on to a child process; {}add -v to \
+                 see which variables it had",
+                hint.unwrap_or_default()
+            )
         };
         Some(text.to_owned().into())
     }

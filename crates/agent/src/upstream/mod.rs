@@ -228,7 +228,8 @@ impl UpstreamClient {
                 let mut cause = root_cause(&error);
                 if cause.contains("UnknownIssuer") {
                     cause += "; if the server or your network's proxy has a private CA, give the \
-                              agent its certificate with --upstream-ca";
+                              agent its certificate with --upstream-ca, together with any \
+                              intermediate certificate that the server omits";
                 }
                 Err(UpstreamFailure::Unreachable(cause))
             }

@@ -2,6 +2,7 @@
 //! file, a variable or standard input, and points in time.
 
 use std::collections::BTreeMap;
+use std::env::VarError;
 use std::fmt;
 use std::io::{IsTerminal, Read};
 use std::path::{Path, PathBuf};
@@ -96,8 +97,11 @@ impl KeyValue {
                     let origin = format!("the environment variable {name}");
                     self.not_empty(without_line_break(&value), &origin)
                 }
-                Err(_) => Err(usage(format!(
-                    "{key}: the environment variable {name} is not set, or is not valid text"
+                Err(VarError::NotPresent) => Err(usage(format!(
+                    "{key}: the environment variable {name} is not set, or is not exported"
+                ))),
+                Err(VarError::NotUnicode(_)) => Err(usage(format!(
+                    "{key}: the environment variable {name} is not valid text"
                 ))),
             },
             ValueSource::File(path) => self.read_file(path),

@@ -427,6 +427,33 @@ async fn a_fetch_that_read_only_refuses_ends_with_read_code() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_rule_that_would_allow_graphql_comes_with_a_caution() {
+    let crm = Crm::start().await;
+    for (path, has_caution) in [("graphql", true), ("api/graphql", true), ("orders", false)] {
+        let script = format!("{CURL} {WITH_KEY} -d '{{}}' $API/{path}");
+        let ran = crm.run(&["--provider=crm", "--allow=GET /repos/**"], &script);
+        let line = last_lines(&ran)[0];
+        assert!(line.contains(&format!("'crm:POST /{path}'")), "{line}");
+        assert_eq!(line.contains("every query"), has_caution, "{line}");
+    }
+    crm.env.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_run_without_calls_names_ssh_remotes_only_beside_a_token_for_git() {
+    let crm = Crm::start().await;
+    let create = "provider create hub --type=github --credential=GITHUB_TOKEN=made-up";
+    crm.env.cli().run(create).succeeds();
+
+    for (provider, is_named) in [("--provider=hub", true), ("--provider=crm", false)] {
+        let ran = crm.run(&[provider], "exit 128");
+        let line = last_lines(&ran)[0];
+        assert_eq!(line.contains("not with SSH"), is_named, "{line}");
+    }
+    crm.env.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_rejected_call_names_the_route_that_replaced_its_model() {
     let crm = Crm::start().await;
     let route = "inference set --provider=crm --model=m-1 --no-check";

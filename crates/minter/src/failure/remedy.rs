@@ -1,6 +1,7 @@
 //! Hints for operators about refused mints, in one line. No decision depends on them.
 
 use evermint_core::mint::FailureClass;
+use evermint_core::strategy::Strategy;
 
 use crate::material::StrategySchema;
 
@@ -32,7 +33,7 @@ pub(crate) fn remedy(
 
     match class {
         FailureClass::GrantRefused => schema.remedy,
-        FailureClass::ConfigRefused => configuration_remedy(&error.code),
+        FailureClass::ConfigRefused => configuration_remedy(&error.code, schema.strategy),
         FailureClass::UnknownRefusal => {
             "check the token endpoint and the client's registration at the issuer"
         }
@@ -41,10 +42,14 @@ pub(crate) fn remedy(
     }
 }
 
-fn configuration_remedy(code: &str) -> &'static str {
+fn configuration_remedy(code: &str, strategy: Strategy) -> &'static str {
     match code {
         "invalid_client" | "deleted_client" | "incorrect_client_credentials" => {
             "check client_id and client_secret (or the key), and whether the issuer expects client_auth client_secret_basic or client_secret_post; then try again"
+        }
+        // Google uses this code for another client's refresh token.
+        "unauthorized_client" if strategy.has_long_lived_grant() => {
+            "give the client_id and client_secret of the client that the refresh token was issued to; if they are right, allow refresh tokens and these scopes for that client at the issuer; then try again"
         }
         "unauthorized_client" => {
             "allow this grant type, and these scopes, for the client at the issuer; then try again"

@@ -339,6 +339,14 @@ fn real_errors_of_issuers_get_a_remedy_that_fits() {
             "its value, not its id",
         ),
         (
+            Strategy::OAuth2RefreshToken,
+            401,
+            r#"{"error":"unauthorized_client","error_description":"Unauthorized"}"#,
+            ConfigRefused,
+            "",
+            "the client that the refresh token was issued to",
+        ),
+        (
             OAuth2ClientCredentials,
             400,
             r#"{"error":"unauthorized_client","error_codes":[700016]}"#,

@@ -72,7 +72,7 @@ pub(super) enum UnusableOutput {
     #[error("the listing of a folder; name one entry in it")]
     Folder,
     #[error(
-        "a document or a quoted text; make it print only the key, for example with `sh -c '… | jq -r .FIELD'`"
+        "a document, a notice or a quoted text; run it yourself to see that output, and make it print only the key, for example with `sh -c '… | jq -r .FIELD'`"
     )]
     Structured,
     #[error("something other than one word of ASCII characters")]
