@@ -223,6 +223,18 @@ def gateways_new_value_leaves_the_profile(difference):
     return reach.host in profiles and reach.host not in objects and reach.host not in new and bool(new - old)
 
 
+def further_key_follows_a_restored_route(difference):
+    """A file's route to a gateway had stayed stopped, so a further key of that file went to the profile's host."""
+    reach, old, new = difference.reach, difference.old, difference.new
+    if not (reach and difference.is_lost and reach.way == PLACEHOLDER and is_supplied(reach, difference)):
+        return False
+    objects, _, profiles = difference.script[-1].stdin.partition('"profiles"')
+    never_sent = all(key_of(earlier) != key_of(reach) for earlier in new.ever)
+    routes = [route for route in new.before if route.provider == reach.provider and route.way != PLACEHOLDER]
+    is_restored = any(route.host in objects and not keys_of_route(old.after, route) for route in routes)
+    return never_sent and is_restored and reach.host in profiles and reach.host not in objects
+
+
 def new_value_stays_in_its_cloud(difference):
     """A key that came with its Azure resource also went to that name in the clouds to which none of its routes leads."""
     reach = difference.reach
@@ -291,6 +303,7 @@ INTENDED = {
         new_value_goes_to_its_named_hosts,
         new_value_leaves_a_repeated_api_host,
         gateways_new_value_leaves_the_profile,
+        further_key_follows_a_restored_route,
         new_value_stays_in_its_cloud,
         rotation_inherits_a_correction,
         route_stops_with_a_moved_key,
