@@ -230,7 +230,7 @@ def further_key_follows_a_restored_route(difference):
         return False
     objects, _, profiles = difference.script[-1].stdin.partition('"profiles"')
     never_sent = all(key_of(earlier) != key_of(reach) for earlier in new.ever)
-    routes = [route for route in new.before if route.provider == reach.provider and route.way != PLACEHOLDER]
+    routes = [route for route in new.after if route.provider == reach.provider and route.way != PLACEHOLDER]
     is_restored = any(route.host in objects and not keys_of_route(old.after, route) for route in routes)
     return never_sent and is_restored and reach.host in profiles and reach.host not in objects
 
@@ -266,6 +266,16 @@ def rotation_inherits_a_correction(difference):
     earlier = old.before - new.before if difference.is_lost else new.before - old.before
     is_inherited = any((key_of(each), each.way, each.host) == (key_of(reach), reach.way, reach.host) for each in earlier)
     return is_inherited and not is_named(reach.host, difference.script[-1])
+
+
+def route_inherits_a_correction(difference):
+    """A file's route needed no URL only because its key had gone to the vendor, which has its own rule."""
+    refusal = re.search(r"url is missing, so route (\S+) would send the key", "" if difference.reach else difference.new.result.stderr)
+    named = refusal and re.search(rf'"name": "{re.escape(refusal[1])}"[^}}]*"credential_key": "(\w+)"', difference.script[-1].stdin or "")
+    if not named:
+        return False
+    old, new = ({reach for reach in build.before if key_of(reach)[1] == named[1]} for build in (difference.old, difference.new))
+    return not new and any(reach.way == PLACEHOLDER for reach in old)
 
 
 def route_stops_with_a_moved_key(difference):
@@ -306,6 +316,7 @@ INTENDED = {
         further_key_follows_a_restored_route,
         new_value_stays_in_its_cloud,
         rotation_inherits_a_correction,
+        route_inherits_a_correction,
         route_stops_with_a_moved_key,
         export_has_the_same_pairs,
         base_url_keeps_its_key,

@@ -105,7 +105,9 @@ impl Moves {
             let key = &pair.key;
             let is_unrouted = old.for_key(key).model_apis.is_empty();
             let is_cut_off = !old.withholds(key) && new.withholds(key) && pair.added.is_empty();
-            if is_unrouted && is_cut_off && before.routes() != after.routes() {
+            let has_other_routes = before.routes() != after.routes()
+                || !before.withheld_routes().is_subset(&after.withheld_routes());
+            if is_unrouted && is_cut_off && has_other_routes {
                 self.warnings.push(format!(
                     "{key} may belong to this gateway too, so the vendor no longer gets it; if it \
                      is the vendor's, give provider {} the setting {}=URL with the vendor's address",

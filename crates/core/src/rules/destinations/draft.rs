@@ -154,7 +154,8 @@ impl<'a> Draft<'a> {
         let declared = set_routes(self);
 
         let (changes, mut remarks) = self.classify_values(&before, supplied, &declared);
-        let mut moved = BTreeSet::new();
+        let stopped = &self.withheld_routes() & &declared;
+        let mut limited = BTreeSet::new();
         for (key, change) in changes {
             match change {
                 // The server is the one that the settings and the routes have just decided.
@@ -162,11 +163,16 @@ impl<'a> Draft<'a> {
                 ValueChange::Rotation(named) => self.rotate(&key, named, &before),
                 ValueChange::Move(named) => {
                     remarks.extend(self.move_to(&key, named, supplied));
-                    moved.insert(key);
+                    limited.insert(key);
                 }
             }
         }
-        self.limit_to_inference(&moved);
+
+        // A route that works again has the same effect on the other credentials as a new one.
+        if !stopped.is_subset(&self.withheld_routes()) {
+            limited.extend(self.provider.credentials.iter().cloned());
+        }
+        self.limit_to_inference(&limited);
         remarks
     }
 

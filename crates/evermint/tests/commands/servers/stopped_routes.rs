@@ -286,3 +286,16 @@ async fn the_advice_for_a_file_without_a_url_does_not_give_the_old_key_to_the_ve
     assert_eq!(team.routes(), ["inference.local new api.openai.com"]);
     team.0.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_file_that_restores_its_gateway_keeps_its_further_key_from_the_vendor() {
+    let (team, _) = after_a_fallback().await;
+    team.0.write("spare", "spare");
+    let keys = static_key("").replace("{file: key}", "{file: key}, SPARE_KEY: {file: spare}");
+    team.apply(&(keys + &route_to_gateway("inference.local")))
+        .succeeds();
+
+    assert_eq!(team.routes(), ["inference.local new llm.corp.example"]);
+    assert_eq!(team.hosts_with("spare"), BTreeSet::new());
+    team.0.stop().await;
+}
