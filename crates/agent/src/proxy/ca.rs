@@ -22,7 +22,7 @@ use evermint_client::TokenFile;
 use evermint_core::secret::Secret;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose,
+    KeyUsagePurpose, PKCS_ECDSA_P256_SHA256,
 };
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
@@ -136,7 +136,7 @@ impl Ca {
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
 
-        let key = KeyPair::generate()?;
+        let key = generate_key()?;
         let certificate = params.signed_by(&key, &self.issuer)?;
         let der = PrivateKeyDer::Pkcs8(key.serialize_der().into());
         let key = rustls::crypto::aws_lc_rs::sign::any_supported_type(&der)
@@ -203,9 +203,15 @@ fn validity(params: &mut CertificateParams, now: SystemTime, length: Duration) {
     params.not_after = (now + length).into();
 }
 
+/// Clients verify a signature of both keys for each connection, and OpenSSL 3.0 takes several times
+/// as long for rcgen's default curve, P-384.
+fn generate_key() -> Result<KeyPair, rcgen::Error> {
+    KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)
+}
+
 /// Creates certificate and key of a new CA, in PEM.
 fn generate() -> Result<String, rcgen::Error> {
-    let key = KeyPair::generate()?;
+    let key = generate_key()?;
     let certificate = authority(SystemTime::now()).self_signed(&key)?;
     Ok(certificate.pem() + &key.serialize_pem())
 }
@@ -283,6 +289,21 @@ mod tests {
         assert!(!Arc::ptr_eq(&one, &ca.leaf("other.example").unwrap()));
         assert!(one.cert[0].windows(11).any(|w| w == b"api.example"));
         assert!(ca.leaf("127.0.0.1").is_some());
+    }
+
+    #[test]
+    fn a_stored_authority_with_another_curve_signs_keys_of_p256() {
+        let dir = tempfile::tempdir().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P384_SHA384).unwrap();
+        let certificate = authority(SystemTime::now()).self_signed(&key).unwrap();
+        let pem = certificate.pem() + &key.serialize_pem();
+        fs::write(dir.path().join("ca.pem"), pem).unwrap();
+
+        let ca = Ca::open(dir.path(), None, &[]).unwrap();
+        let leaf = ca.leaf("api.example").unwrap();
+        assert_eq!(leaf.cert[1], *certificate.der());
+        let scheme = rustls::SignatureScheme::ECDSA_NISTP256_SHA256;
+        assert!(leaf.key.choose_scheme(&[scheme]).is_some());
     }
 
     #[test]
