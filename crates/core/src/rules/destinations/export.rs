@@ -131,7 +131,10 @@ impl Draft<'_> {
         };
         imported.change_settings(edit, &Supplied::default());
         for route in routes {
-            imported.change_route(&route.name.clone(), Some(route), state);
+            // A route that would be refused shows as a host that its credential loses.
+            if !imported.destinations().needs_url(&route, route.is_doubtful) {
+                imported.change_route(&route.name.clone(), Some(route), state);
+            }
         }
 
         let (here, there) = (self.destinations(), imported.destinations());

@@ -122,6 +122,9 @@ impl Draft<'_> {
             if named.ignores_address {
                 remarks.push(Remark::AddressIgnored(key.clone()));
             }
+            if supplied.has_server(key) && !named.is_move && self.has_only_other_routes(key) {
+                remarks.push(Remark::SettingIgnored(key.clone()));
+            }
             let change = if named.server == KeyServer::default() {
                 ValueChange::NothingNamed
             } else if named.is_move {
@@ -132,6 +135,18 @@ impl Draft<'_> {
             changes.push((key.clone(), change));
         }
         (changes, remarks)
+    }
+
+    /// Whether a credential has working routes, and none of them leads to its `server.KEY`.
+    fn has_only_other_routes(&self, key: &CredentialKey) -> bool {
+        let view = self.destinations();
+        let Some(url) = self.provider.config.get(&server_setting(key)) else {
+            return false;
+        };
+
+        let named = view.server_at_url(key, url);
+        let apis = Vec::from_iter(view.routes_with(key).flat_map(|routed| &routed.api));
+        !apis.is_empty() && (apis.iter()).all(|api| view.foreign_address(&named, api).is_some())
     }
 
     /// A rotation gains no host, and keeps those of the routes that are not part of the change.

@@ -70,3 +70,23 @@ async fn an_export_without_its_stopped_route_gives_the_vendor_no_further_key() {
     assert_eq!(team.hosts_with("spare"), BTreeSet::new());
     team.0.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_export_keeps_a_route_to_the_vendor_beside_a_key_without_a_host() {
+    let team = Team::start().await;
+    team.create("--type openai --credential OPENAI_API_KEY=old --credential SPARE_KEY=spare");
+    let route = format!("{CHAT} --credential-key OPENAI_API_KEY");
+    team.ok(&format!("{route} --url {GATEWAY}"));
+    team.ok(&format!("{route} --url https://api.openai.com/v1"));
+    team.ok(&route);
+    assert_eq!(team.hosts_with("spare"), BTreeSet::new());
+
+    team.0.write("file.yaml", &team.ok("export").out);
+    team.ok("sandbox delete box");
+    team.ok("inference delete inference.local");
+    team.ok("provider delete llm --yes");
+    team.ok("LLM_OPENAI_API_KEY=new LLM_SPARE_KEY=spare apply -f file.yaml");
+    assert_eq!(team.routes(), ["inference.local new api.openai.com"]);
+    assert_eq!(team.hosts_with("spare"), BTreeSet::new());
+    team.0.stop().await;
+}

@@ -717,3 +717,25 @@ async fn a_deleted_route_to_the_vendor_does_not_replace_the_named_gateway() {
     assert!(team.ok("provider get llm").out.contains(GATEWAY));
     team.0.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rotation_gets_a_warning_if_its_repeated_server_has_none_of_its_routes() {
+    const WARNING: &str = "goes to its routes, although the setting server.OPENAI_API_KEY";
+    let team = Team::start().await;
+    let server = format!("--config server.OPENAI_API_KEY={GATEWAY}");
+    let rotate = |value| {
+        let update = format!("provider update llm --credential OPENAI_API_KEY={value} {server}");
+        team.ok(&update).err
+    };
+    team.create(&format!(
+        "--type openai --credential OPENAI_API_KEY=old {server}"
+    ));
+
+    team.ok("inference set eu --provider llm --model m --url https://eu.corp.example/v1");
+    assert!(rotate("new").contains(WARNING));
+    assert_eq!(team.routes(), ["eu new eu.corp.example"]);
+
+    team.ok(&format!("{CHAT} --url {GATEWAY}"));
+    assert!(!rotate("newer").contains(WARNING));
+    team.0.stop().await;
+}
