@@ -16,11 +16,13 @@ from subprocess import CompletedProcess
 from hosts import Hosts
 from intended import INTENDED
 from issuer import Issuer
-from release import Reach, Release
+from release import PLACEHOLDER, Reach, Release
 from scripts import CLIENT_SECRET, EXPORT, Author, Command
 
 # Most commands have to work, or the scripts would compare only error paths.
 ACCEPTED_SHARE_MIN = 0.6
+
+NO_COMMAND = CompletedProcess((), 0, "", "")
 
 
 @dataclass
@@ -116,10 +118,14 @@ class Comparison:
 
     def differences_at_hosts(self, script, sandbox, known, counts):
         """Two agents can treat the same bundle differently."""
-        old, new = (Outcome(None, set(), build.received(sandbox, self.hosts)) for build in self.builds)
+        old, new = (Outcome(NO_COMMAND, set(), build.received(sandbox, self.hosts)) for build in self.builds)
         counts.update(received=len(old.after | new.after))
+
+        # A route that only one build serves has been judged, and takes the secrets in its headers along.
+        routes = Counter(reach._replace(secret="") for reach in known if reach.way != PLACEHOLDER)
         for reach in sorted((old.after ^ new.after) - known):
-            yield Difference(script, old, new, reach)
+            if routes[reach._replace(secret="")] != 1:
+                yield Difference(script, old, new, reach)
 
     def enter_workspace(self):
         workspace = next(self.workspaces)

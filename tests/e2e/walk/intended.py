@@ -224,15 +224,14 @@ def gateways_new_value_leaves_the_profile(difference):
 
 
 def further_key_follows_a_restored_route(difference):
-    """A file's route to a gateway had stayed stopped, so a further key of that file went to the profile's host."""
+    """A file's route to a gateway had stayed stopped, so a further key went to the vendor, although nothing named that for it."""
     reach, old, new = difference.reach, difference.old, difference.new
     if not (reach and difference.is_lost and reach.way == PLACEHOLDER and is_supplied(reach, difference)):
         return False
-    objects, _, profiles = difference.script[-1].stdin.partition('"profiles"')
     never_sent = all(key_of(earlier) != key_of(reach) for earlier in new.ever)
     routes = [route for route in new.after if route.provider == reach.provider and route.way != PLACEHOLDER]
-    is_restored = any(route.host in objects and not keys_of_route(old.after, route) for route in routes)
-    return never_sent and is_restored and reach.host in profiles and reach.host not in objects
+    is_restored = any(route.host != reach.host and not keys_of_route(old.after, route) for route in routes)
+    return never_sent and is_restored and reach.host.removesuffix(":443") not in str(difference.script[-1]).partition('"profiles"')[0]
 
 
 def new_value_stays_in_its_cloud(difference):
@@ -256,6 +255,16 @@ def route_needs_the_url_of_a_moved_key(difference):
         for reach in sent
         for step in difference.script
     )
+
+
+def new_path_stops_no_route(difference):
+    """A rotation stopped the key's routes, only because it repeated server.KEY with another path."""
+    reach, new = difference.reach, difference.new
+    if not (reach and difference.is_gained and reach.way != PLACEHOLDER):
+        return False
+    had_it = any((key_of(each), each.way, each.host) == (key_of(reach), reach.way, reach.host) for each in new.before)
+    is_announced = "goes to its routes, although the setting" in new.result.stderr
+    return had_it and is_announced and f"route {reach.way} stops working" in difference.old.result.stderr
 
 
 def rotation_inherits_a_correction(difference):
@@ -301,6 +310,18 @@ def base_url_keeps_its_key(difference):
     return had_it and difference.script[-1].words[0] == "inference"
 
 
+def deleted_route_leaves_the_named_gateway(difference):
+    """After a route to the vendor was deleted, the vendor kept a key for which base_url or server.KEY names a gateway."""
+    reach, new = difference.reach, difference.new
+    if not (reach and difference.is_lost and reach.way == PLACEHOLDER and difference.script[-1].words[:2] == ("inference", "delete")):
+        return False
+    key = key_of(reach)
+    was_routed = routed_hosts(new.before, key) and not routed_hosts(new.after, key)
+    steps = [step for step in difference.script if reach.provider in step.words]
+    urls = [word for step in steps for word in step.words if "=base_url=" in word or f"=server.{key[1]}=" in word]
+    return bool(was_routed and urls) and not any(host.removesuffix(":443") in urls[-1] for host in routed_hosts(new.before, key))
+
+
 def complete_file_is_accepted(difference):
     """A file was refused for an omitted setting or URL, although its routes or its new keys named the server."""
     old, new = difference.old.result, difference.new.result
@@ -315,11 +336,13 @@ INTENDED = {
         gateways_new_value_leaves_the_profile,
         further_key_follows_a_restored_route,
         new_value_stays_in_its_cloud,
+        new_path_stops_no_route,
         rotation_inherits_a_correction,
         route_inherits_a_correction,
         route_stops_with_a_moved_key,
         export_has_the_same_pairs,
         base_url_keeps_its_key,
+        deleted_route_leaves_the_named_gateway,
         complete_file_is_accepted,
     ],
     (0, 1, 8): [script_may_omit_the_key, apply_may_omit_the_key, key_stays_where_it_was_last_named, route_needs_the_url_of_a_moved_key],
