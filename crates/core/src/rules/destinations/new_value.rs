@@ -103,15 +103,10 @@ impl Draft<'_> {
             return (changes, remarks);
         }
 
-        let withheld = self.withheld_routes();
         for key in &self.provider.credentials {
-            // A new credential has the inferred server, to which a stopped route has added nothing.
             let is_new_value = match before.provider.servers.get(key) {
                 Some(_) => supplied.values.contains(key),
-                None => self.destinations().routes.iter().any(|routed| {
-                    let name = &routed.route.name;
-                    routed.keys.contains(key) && declared.contains(name) && withheld.contains(name)
-                }),
+                None => self.has_earlier_routes(key, declared),
             };
             if !is_new_value {
                 changes.push((key.clone(), ValueChange::SameValue));
@@ -135,6 +130,20 @@ impl Draft<'_> {
             changes.push((key.clone(), change));
         }
         (changes, remarks)
+    }
+
+    /// Whether a new credential takes over routes that were set for another value. Its inferred
+    /// server is then wrong: it lacks the host of a declared route that is stopped, or it has those
+    /// of routes that the change does not mention.
+    fn has_earlier_routes(&self, key: &CredentialKey, declared: &BTreeSet<Name>) -> bool {
+        let view = self.destinations();
+        let own = view.routes.iter().filter(|r| r.keys.contains(key));
+        let (given, stored): (Vec<_>, Vec<_>) = own.partition(|r| declared.contains(&r.route.name));
+        if given.is_empty() {
+            !stored.is_empty()
+        } else {
+            given.iter().any(|routed| routed.conflict.is_some())
+        }
     }
 
     /// Whether a credential has working routes, and none of them leads to its `server.KEY`.
@@ -219,13 +228,14 @@ impl Draft<'_> {
         let is_repeated = view
             .route(&new.name)
             .is_some_and(|old| old.route.upstream.url.is_none() && old.keys == routed.keys);
-        let is_for_address = |key: &CredentialKey| {
-            let is_new = supplied.values.contains(key) && !supplied.has_server(key);
-            is_new || (key != token && view.foreign_address(&view.server_of(key), api).is_none())
-        };
+        let is_new =
+            |key: &CredentialKey| supplied.values.contains(key) && !supplied.has_server(key);
+        let is_there = |key| view.foreign_address(&view.server_of(key), api).is_none();
+        let brings_value = routed.keys.iter().any(is_new)
+            && routed.keys.iter().all(|key| is_new(key) || is_there(key));
 
         let names_address = is_repeated || self.gives_address(token, supplied);
-        !(self.stores_servers() && names_address && routed.keys.iter().all(is_for_address))
+        !(self.stores_servers() && names_address && brings_value)
     }
 
     /// The stopped routes that a file restores, although their values stay. The file has to contain
@@ -352,8 +362,14 @@ impl Draft<'_> {
         if let Some(url) = self.provider.config.get(&server_setting(key)) {
             return view.includes_url(&server, url);
         }
+        self.has_entered_host(&address.server)
+    }
+
+    /// Whether `server` includes one of the [separate endpoints](Self::separate_endpoints).
+    fn has_entered_host(&self, server: &KeyServer) -> bool {
+        let view = self.destinations();
         let mut entered = self.separate_endpoints().into_iter();
-        entered.any(|at| view.includes(&address.server, &at))
+        entered.any(|at| view.includes(server, &at))
     }
 
     /// The endpoints at an entered host, such as `API_HOST`, if the provider's models can be at
@@ -484,13 +500,19 @@ impl Draft<'_> {
             return false;
         }
 
-        // A key whose routes lead to the former base URL was at the provider's address too.
+        // A key whose routes lead to the former base URL was at the provider's address too, and so
+        // was one at the entered host that the change replaces.
         let former = before.destinations().base_url;
         let is_at_former = view.routes_with(key).any(|routed| {
             let both = routed.api.as_ref().zip(former.as_ref());
             both.is_some_and(|(api, former)| api.is_among(&former.addresses))
         });
-        if is_at_former && !self.provider.config.contains_key(&server_setting(key)) {
+        let was_at_entered = address.has_new_host
+            && self.has_entered_host(&address.server)
+            && before.has_entered_host(&before.destinations().server_of(key));
+        if (is_at_former || was_at_entered)
+            && !self.provider.config.contains_key(&server_setting(key))
+        {
             return false;
         }
 

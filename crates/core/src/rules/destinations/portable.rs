@@ -106,11 +106,13 @@ impl<'a> ProviderDestinations<'a> {
             let Some(url) = &routed.route.upstream.url else {
                 continue;
             };
-            if routed.conflict.is_none() || routed.route.is_doubtful {
+            if routed.conflict.is_none() {
                 continue;
             }
 
-            for key in &routed.keys {
+            // Only the token of a doubtful route is a guess. Its headers name their credentials.
+            let guessed = usize::from(routed.route.is_doubtful);
+            for key in routed.keys.iter().skip(guessed) {
                 let server = self.provider.servers.get(key);
                 if server.is_some_and(|server| self.includes_url(server, &url.origin))
                     && self.own_apis(key).is_empty()

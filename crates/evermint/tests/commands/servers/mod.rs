@@ -739,3 +739,40 @@ async fn a_rotation_gets_a_warning_if_its_repeated_server_has_none_of_its_routes
     assert!(!rotate("newer").contains(WARNING));
     team.0.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_file_takes_a_routed_key_to_its_new_api_host_beside_another_key() {
+    let team = Team::start().await;
+    team.create(
+        "--type generic-oauth2 --credential KEY=old --credential SPARE_KEY=spare \
+         --config API_HOST=old.example",
+    );
+    team.0.write("spare", "spare");
+    let file = format!(
+        "providers: [{{name: llm, type: generic-oauth2, config: {{API_HOST: new.example}}, \
+         credentials: {{KEY: {{file: key}}, SPARE_KEY: {{file: spare}}}}}}]\n\
+         routes: [{{provider: llm, model: m, credential_key: KEY, url: '{GATEWAY}'}}]"
+    );
+    team.apply(&file).succeeds();
+    assert_eq!(Vec::from_iter(team.hosts_with("new")), ["new.example"]);
+    team.0.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_file_needs_no_url_for_a_new_header_key_at_its_base_url() {
+    let team = Team::start().await;
+    team.create(&format!(
+        "--type openai --credential OPENAI_API_KEY=new --credential TEAM_KEY=team \
+         --config base_url={GATEWAY} --config server.TEAM_KEY=https://eu.corp.example/v1"
+    ));
+    team.0.write("team", "second");
+    let provider = static_key(&format!(", config: {{base_url: '{GATEWAY}'}}"))
+        .replace("{file: key}", "{file: key}, TEAM_KEY: {file: team}");
+    let route = "routes: [{provider: llm, model: m, headers: {x-team: '{TEAM_KEY}'}}]";
+
+    team.apply(&(provider + route)).succeeds();
+    let bundle = team.ok("sandbox bundle box -o json").out;
+    assert!(!bundle.contains("another server"), "{bundle}");
+    assert!(bundle.contains(GATEWAY), "{bundle}");
+    team.0.stop().await;
+}

@@ -299,3 +299,41 @@ async fn a_file_that_restores_its_gateway_keeps_its_further_key_from_the_vendor(
     assert_eq!(team.hosts_with("spare"), BTreeSet::new());
     team.0.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_credential_that_is_added_again_with_a_new_base_url_leaves_its_old_route() {
+    let team = Team::start().await;
+    team.create("--type openai --credential OPENAI_API_KEY=old");
+    team.ok(&format!("{CHAT} --url {GATEWAY}"));
+    team.apply("providers: [{name: llm, type: openai, credentials: {}}]")
+        .succeeds();
+
+    team.ok(&format!(
+        "provider update llm --credential OPENAI_API_KEY=new --config base_url={OTHER_GATEWAY}"
+    ));
+    assert_eq!(team.routes(), [""; 0]);
+    assert_eq!(Vec::from_iter(team.hosts_with("new")), ["eu.corp.example"]);
+    team.0.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_header_key_of_a_doubtful_route_keeps_its_host_while_the_route_is_stopped() {
+    let team = Team::with_vendor().await;
+    team.ok("provider update llm --credential SPARE_KEY=spare --credential TEAM_KEY=team");
+    let set = team.ok(&format!(
+        "inference set corp --provider llm --model m --url {GATEWAY} --header x-team:{{TEAM_KEY}}"
+    ));
+    assert!(set.err.contains("may belong to another server"), "{set:#?}");
+
+    let update = "provider update llm --credential OPENAI_API_KEY=new --config base_url";
+    team.ok(&format!("{update}={OTHER_GATEWAY}"));
+    team.ok(&format!("{update}=https://api.openai.com/v1"));
+    assert_eq!(team.hosts_with("team"), BTreeSet::new());
+
+    team.ok(&format!(
+        "inference set trial --provider llm --model m --url {GATEWAY} --credential-key OPENAI_API_KEY"
+    ));
+    let shown = team.ok("provider get llm").out;
+    assert!(!shown.contains("route corp does not work"), "{shown}");
+    team.0.stop().await;
+}
