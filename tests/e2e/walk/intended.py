@@ -157,7 +157,8 @@ def similar_name_is_accepted(difference):
 def script_may_omit_the_key(difference):
     """A script that omitted --credential-key was refused, although 0.1.6 ran it. It gets a warning."""
     old, new = difference.old.result, difference.new.result
-    return not difference.reach and "credential_key is missing, and" in old.stderr and "which may belong to another server" in new.stderr
+    is_announced = "which may belong to another server" in new.stderr or "belongs to its server, set the route again" in new.stderr
+    return not difference.reach and "credential_key is missing, and" in old.stderr and is_announced
 
 
 def apply_may_omit_the_key(difference):
@@ -220,7 +221,8 @@ def gateways_new_value_leaves_the_profile(difference):
         return False
     objects, _, profiles = step.stdin.partition('"profiles"')
     old, new = (routed_hosts(build.after, key_of(reach)) for build in (difference.old, difference.new))
-    return reach.host in profiles and reach.host not in objects and reach.host not in new and bool(new - old)
+    is_in_header = f"{{{key_of(reach)[1]}}}" in objects and any(route.way != PLACEHOLDER for route in difference.new.after - difference.old.after)
+    return reach.host in profiles and reach.host not in objects and reach.host not in new and bool(new - old or is_in_header)
 
 
 def further_key_follows_a_restored_route(difference):
@@ -287,10 +289,80 @@ def route_inherits_a_correction(difference):
     return not new and any(reach.way == PLACEHOLDER for reach in old)
 
 
+def route_follows_the_address_of_its_key(difference):
+    """A route without a URL was refused, although its key had come with the provider's address."""
+    old, new = difference.old, difference.new
+    refusal = re.search(r"url is missing, so route (\S+) would send", "" if difference.reach else old.result.stderr)
+    sent = [reach for reach in new.after if refusal and reach.way == refusal[1]]
+    return sent and all(any(reach.secret in str(step) and is_named(reach.host, step) for step in difference.script) for reach in sent)
+
+
+def confirmed_host_restores_its_route(difference):
+    """A route stayed stopped, although another route had named its host for the key that had moved."""
+    reach, step = difference.reach, difference.script[-1]
+    if not (reach and difference.is_gained and reach.way != PLACEHOLDER and step.words[:2] == ("inference", "set")):
+        return False
+    had_it = any((key_of(each), each.way, each.host) == (key_of(reach), reach.way, reach.host) for each in difference.new.ever)
+    return step.words[2] != reach.way and had_it and is_named(reach.host, step)
+
+
 def route_stops_with_a_moved_key(difference):
     """A route kept working although one of its keys was replaced by that of another server."""
     reach, new = difference.reach, difference.new
     return bool(reach) and difference.is_lost and reach.way != PLACEHOLDER and f"route {reach.way} stops working" in new.result.stderr
+
+
+def is_stopped(reach, difference):
+    """Whether the new build had stopped the route of `reach` before the last command, and the old one had not."""
+    return keys_of_route(difference.old.before, reach) and not keys_of_route(difference.new.before, reach)
+
+
+def stopped_route_does_not_follow_a_setting(difference):
+    """A route with the key of another server, which has its own rule, also followed the provider's address."""
+    reach = difference.reach
+    if not (reach and difference.is_lost and reach.way != PLACEHOLDER and difference.script[-1].words[0] == "provider"):
+        return False
+    return is_stopped(reach, difference) and not keys_of_route(difference.new.after, reach)
+
+
+def header_secret_stays_with_a_stopped_route(difference):
+    """The secret in a header for a gateway went to the vendor, when that route's other key returned there."""
+    reach = difference.reach
+    routes = [route for route in difference.old.before if reach and route.provider == reach.provider and route.way != PLACEHOLDER]
+    return any(is_stopped(route, difference) for route in routes) and header_secret_stays_at_its_gateway(difference)
+
+
+def has_other_server(reach, script):
+    """Whether the value came with a setting server.KEY that names another host."""
+    setting = f"=server.{key_of(reach)[1]}="
+    return any(reach.secret in str(step) and setting in str(step) and not is_named(reach.host, step) for step in script)
+
+
+def moved_key_stays_at_its_server(difference):
+    """A key that had come with server.KEY followed a new API_HOST, or was chosen for a new route to another host."""
+    reach, step = difference.reach, difference.script[-1]
+    if not (reach and difference.is_lost and has_other_server(reach, difference.script[:-1])):
+        return False
+    if reach.way == PLACEHOLDER:
+        return any(word.startswith("--config=API_HOST=") for word in step.words)
+    return step.words[:3] == ("inference", "set", reach.way) and f"--credential-key={key_of(reach)[1]}" not in step.words
+
+
+def stopped_route_names_no_server(difference):
+    """A route that had the key of another server, which has its own rule, also kept a further key from the vendor."""
+    reach, old = difference.reach, difference.old
+    if not (reach and difference.is_gained and reach.way == PLACEHOLDER and is_supplied(reach, difference)):
+        return False
+    routes = [route for route in old.after if route.provider == reach.provider and route.way != PLACEHOLDER]
+    is_added = all(key_of(earlier) != key_of(reach) for earlier in old.ever)
+    return is_added and routes and all(is_stopped(route, difference) for route in routes)
+
+
+def azure_key_keeps_a_removed_resource(difference):
+    """Without the setting resource, an Azure key lost its hosts, or got those of other customers."""
+    reach = difference.reach
+    is_removal = "--remove-config=resource" in difference.script[-1].words
+    return reach and is_removal and difference.is_gained and reach in difference.new.before
 
 
 def export_has_the_same_pairs(difference):
@@ -322,6 +394,17 @@ def deleted_route_leaves_the_named_gateway(difference):
     return bool(was_routed and urls) and not any(host.removesuffix(":443") in urls[-1] for host in routed_hosts(new.before, key))
 
 
+def deleted_route_leaves_no_setting(difference):
+    """Deleting one of a key's two routes wrote server.KEY, which then kept the key from a new API_HOST."""
+    reach, script = difference.reach, difference.script
+    if not (reach and difference.is_gained and reach.way == PLACEHOLDER):
+        return False
+    is_entered = f"--config=API_HOST={reach.host.removesuffix(':443')}" in script[-1].words
+    has_setting = any(f"server.{key_of(reach)[1]}" in str(step) for step in script)
+    has_deletion = any(step.words[:2] == ("inference", "delete") for step in script)
+    return is_entered and has_deletion and not has_setting and bool(routed_hosts(difference.new.before, key_of(reach)))
+
+
 def complete_file_is_accepted(difference):
     """A file was refused for an omitted setting or URL, although its routes or its new keys named the server."""
     old, new = difference.old.result, difference.new.result
@@ -339,13 +422,26 @@ INTENDED = {
         new_path_stops_no_route,
         rotation_inherits_a_correction,
         route_inherits_a_correction,
+        route_follows_the_address_of_its_key,
+        confirmed_host_restores_its_route,
+        header_secret_stays_with_a_stopped_route,
         route_stops_with_a_moved_key,
         export_has_the_same_pairs,
         base_url_keeps_its_key,
         deleted_route_leaves_the_named_gateway,
+        deleted_route_leaves_no_setting,
         complete_file_is_accepted,
     ],
-    (0, 1, 8): [script_may_omit_the_key, apply_may_omit_the_key, key_stays_where_it_was_last_named, route_needs_the_url_of_a_moved_key],
+    (0, 1, 8): [
+        script_may_omit_the_key,
+        apply_may_omit_the_key,
+        key_stays_where_it_was_last_named,
+        route_needs_the_url_of_a_moved_key,
+        stopped_route_does_not_follow_a_setting,
+        moved_key_stays_at_its_server,
+        stopped_route_names_no_server,
+        azure_key_keeps_a_removed_resource,
+    ],
     (0, 1, 7): [
         azure_key_stays_at_its_resource,
         named_resource_gets_its_key,
