@@ -5,6 +5,9 @@
 //! This file also makes the agent the reaper of its command's orphans, another feature that only
 //! Linux has.
 
+#[cfg(target_os = "linux")]
+mod sock_diag;
+
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{BufRead as _, BufReader};
@@ -30,9 +33,17 @@ pub(crate) fn names_owners(listener: SocketAddr) -> bool {
 /// Whether the connection from `peer` to `listener` belongs to root, or to the user of this process
 /// or of a descendant.
 pub(crate) fn is_own_user(peer: SocketAddr, listener: SocketAddr) -> bool {
-    owner(peer, |remote| remote == listener).is_some_and(|user| {
+    connection_owner(peer, listener).is_some_and(|user| {
         user == 0 || user == rustix::process::geteuid().as_raw() || has_descendant_of(user)
     })
+}
+
+fn connection_owner(peer: SocketAddr, listener: SocketAddr) -> Option<u32> {
+    #[cfg(target_os = "linux")]
+    if let Some(user) = sock_diag::owner(peer, listener) {
+        return Some(user);
+    }
+    owner(peer, |remote| remote == listener)
 }
 
 /// The user of the open socket with this local address and a wanted remote one.
