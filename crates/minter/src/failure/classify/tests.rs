@@ -339,7 +339,7 @@ fn real_errors_of_issuers_get_a_remedy_that_fits() {
             "its value, not its id",
         ),
         (
-            Strategy::OAuth2RefreshToken,
+            OAuth2RefreshToken,
             401,
             r#"{"error":"unauthorized_client","error_description":"Unauthorized"}"#,
             ConfigRefused,
