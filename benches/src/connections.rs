@@ -260,21 +260,33 @@ pub(crate) async fn import_users(
     users: std::ops::Range<usize>,
     last_used_at_ms: Option<u64>,
 ) -> anyhow::Result<()> {
-    let mut client = ConnectorsClient::new(cluster.members[0].connect().await?);
+    let channel = cluster.members[0].connect().await?;
     for first in users.clone().step_by(BATCH) {
-        let grants = (first..users.end.min(first + BATCH)).map(|n| v1::ImportedGrant {
-            user: user(n),
-            refresh_token: refresh_token(n, 0),
-            last_used_at_ms,
-            ..Default::default()
-        });
-        let request = v1::ImportConnectionsRequest {
-            connector: CONNECTOR.to_owned(),
-            grants: grants.collect(),
-            ..Default::default()
-        };
-        client.import_connections(request).await?;
+        let batch = first..users.end.min(first + BATCH);
+        import_batch(channel.clone(), batch, last_used_at_ms).await?;
     }
+    Ok(())
+}
+
+/// Imports the grants of `users` in one write.
+pub(crate) async fn import_batch(
+    channel: tonic::transport::Channel,
+    users: std::ops::Range<usize>,
+    last_used_at_ms: Option<u64>,
+) -> anyhow::Result<()> {
+    let grants = users.map(|n| v1::ImportedGrant {
+        user: user(n),
+        refresh_token: refresh_token(n, 0),
+        last_used_at_ms,
+        ..Default::default()
+    });
+    let request = v1::ImportConnectionsRequest {
+        connector: CONNECTOR.to_owned(),
+        grants: grants.collect(),
+        ..Default::default()
+    };
+    let mut client = ConnectorsClient::new(channel);
+    client.import_connections(request).await?;
     Ok(())
 }
 

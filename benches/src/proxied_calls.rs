@@ -37,7 +37,7 @@ use crate::process::Process;
 
 /// The name in the API's certificate.
 const API_HOST: &str = "localhost";
-const PLACEHOLDER: &str = "Bearer openshell:resolve:env:API_TOKEN";
+const PLACEHOLDER: &str = "Bearer openshell:resolve:env:v1_API_TOKEN";
 
 /// Whether a caller uses its connection again.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -45,7 +45,14 @@ pub(crate) async fn run(count: usize) -> anyhow::Result<()> {
     // No grant is due, so the issuer's address is never used.
     let cluster = Cluster::evermint(&["--issuers-allow-loopback"]).await?;
     connections::register(&cluster, "http://127.0.0.1:1").await?;
-    let of_grants = growth(&cluster, count, connections::import(&cluster, count)).await?;
+
+    // Each write also leaves a log entry and an audit record, so the grants get one write each too.
+    let channel = cluster.members[0].connect().await?;
+    let fill = stream::iter(0..count)
+        .map(|n| connections::import_batch(channel.clone(), n..n + 1, None))
+        .buffer_unordered(CONCURRENCY)
+        .try_collect::<()>();
+    let of_grants = growth(&cluster, count, fill).await?;
     say(format_args!(
         "memory of each replica: {of_keys} KiB for a key, {of_grants} KiB for an idle OAuth connection"
     ));
