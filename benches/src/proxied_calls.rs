@@ -275,9 +275,11 @@ async fn start_agent(
 }
 
 async fn start_nginx(api: &TlsFront, dir: &Path) -> Result<(Process, Way)> {
-    let own = rcgen::generate_simple_self_signed([API_HOST.to_owned()])?;
+    // The same curve as in the agent's certificates.
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
+    let certificate = rcgen::CertificateParams::new([API_HOST.to_owned()])?.self_signed(&key)?;
     let pem = dir.join("nginx.pem");
-    std::fs::write(&pem, own.cert.pem() + &own.signing_key.serialize_pem())?;
+    std::fs::write(&pem, certificate.pem() + &key.serialize_pem())?;
 
     let address = free()?;
     let servers = format!(
@@ -293,7 +295,7 @@ async fn start_nginx(api: &TlsFront, dir: &Path) -> Result<(Process, Way)> {
         proxy: address,
         authority: format!("{API_HOST}:{}", api.port()),
         needs_tunnel: false,
-        tls: connector(own.cert.pem().as_bytes())?,
+        tls: connector(certificate.pem().as_bytes())?,
     };
     Ok((nginx::start(dir, address, &servers).await?, way))
 }
