@@ -81,7 +81,7 @@ impl Search<'_> {
                 .or_else(|| own_server::of_variables(&LocalHost, self.profile, &found));
         let mut base_url = None;
         if let Some(server) = server {
-            let settings = self.rival_settings(&server);
+            let settings = self.rival_settings(&server, client).await?;
             if let Some((setting, value)) =
                 setting_for(server.clone(), self.profile, &settings, self.is_new)?
             {
@@ -104,16 +104,27 @@ impl Search<'_> {
 
     /// The settings that can take the place of `server`. A stored `server.KEY` leads no calls
     /// anywhere, so it does not replace a base URL, unless another key would follow that URL.
-    fn rival_settings(&self, server: &OwnServer) -> BTreeMap<String, String> {
+    async fn rival_settings(
+        &self,
+        server: &OwnServer,
+        client: &ClientContext,
+    ) -> Result<BTreeMap<String, String>> {
         let setting = |key: &str| format!("{SERVER_PREFIX}{key}");
-        let mut keys = self.credentials.iter().map(|credential| &credential.key);
-        let all_have_servers = keys.all(|key| self.settings.contains_key(&setting(key)));
-
         let mut settings = self.settings.clone();
-        if !self.is_new && all_have_servers && self.profile.is_base_url(&server.setting) {
+        if self.is_new
+            || !self.profile.is_base_url(&server.setting)
+            || !settings.contains_key(&setting(&server.key))
+        {
+            return Ok(settings);
+        }
+
+        let mut routes = crate::inference::all(client).await?;
+        routes.retain(|route| route.provider == self.name);
+        let mut keys = self.credentials.iter().map(|credential| &credential.key);
+        if keys.all(|key| settings.contains_key(&setting(key)) || is_header_key(key, &routes)) {
             settings.remove(&setting(&server.key));
         }
-        settings
+        Ok(settings)
     }
 
     /// Takes what was `found`, or else the login of a cloud's tool.
@@ -319,6 +330,16 @@ impl Search<'_> {
         settings.report(self.profile, &used);
         added
     }
+}
+
+/// Whether only the headers of routes with their own URL send a key, which then ignores a base URL.
+fn is_header_key(key: &str, routes: &[v1::Route]) -> bool {
+    let reference = format!("{{{key}}}");
+    let in_header = |route: &&v1::Route| route.headers.values().any(|v| v.ends_with(&reference));
+    let own = Vec::from_iter(routes.iter().filter(in_header));
+
+    let is_token = routes.iter().any(|r| r.effective_credential_key == key);
+    !is_token && !own.is_empty() && own.iter().all(|route| !route.url.is_empty())
 }
 
 /// The setting with which a provider gets the `server` of a key that was found. The settings on the
