@@ -161,14 +161,14 @@ def test_a_copied_aws_session_is_renewed_by_the_printed_command_also_with_the_to
     assert "monday" in served(aws_user)
 
     aws_user.run("chmod +x ~/.cargo/bin/aws; sed -i s/monday/tuesday/ ~/.aws/credentials")
-    assert "although aws is set to eu-central-1" in aws_user.run(re.search("`([^`]*--from-existing [^`]*)`", printed)[1])
+    assert "although aws is set to eu-central-1" in aws_user.run(re.search("`([^`]*--from-existing[^`]*)`", printed)[1])
     assert "tuesday" in served(aws_user)
 
 
 def test_the_remedy_for_a_moved_helper_keeps_the_profile_and_a_switch_is_announced(aws_user):
     create(aws_user, "--type bedrock", f"export {AWS['credential-process']}")
     printed = aws_user.run("mv ~/helpers ~/moved; evermint provider rotate mine --wait=10s || evermint explain mine || true")
-    aws_user.run("PATH=~/moved:$PATH; " + re.search("`([^`]*--from-existing [^`]*)`", printed)[1])
+    aws_user.run("PATH=~/moved:$PATH; " + re.search("`([^`]*--from-existing[^`]*)`", printed)[1])
     assert "helper-id" in served(aws_user)
 
     printed = aws_user.run("AWS_PROFILE=saml evermint provider update mine --from-existing")
