@@ -340,9 +340,10 @@ async fn the_replicas_beside_openshell_give_it_tokens() {
         }
     }
     let in_pod = |command: &str| {
-        let mut shell = Cli::default().in_dir(root.path()).shell();
+        let mut shell = Cli::default().in_dir(root.path()).other("/bin/sh");
         shell.args(["-c", command]);
         pods[0].set(&mut shell, container, &pods);
+        shell.env("PATH", evermint().parent().unwrap());
         run_with_input(&mut shell, "").succeeds().out
     };
     eventually("three replicas vote", BOUND, async || {
