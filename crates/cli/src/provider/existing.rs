@@ -81,7 +81,7 @@ impl Search<'_> {
                 .or_else(|| own_server::of_variables(&LocalHost, self.profile, &found));
         let mut base_url = None;
         if let Some(server) = server {
-            let settings = self.rival_settings(&server, client).await?;
+            let settings = self.rival_settings(&server, client).await;
             if let Some((setting, value)) =
                 setting_for(server.clone(), self.profile, &settings, self.is_new)?
             {
@@ -108,23 +108,25 @@ impl Search<'_> {
         &self,
         server: &OwnServer,
         client: &ClientContext,
-    ) -> Result<BTreeMap<String, String>> {
+    ) -> BTreeMap<String, String> {
         let setting = |key: &str| format!("{SERVER_PREFIX}{key}");
         let mut settings = self.settings.clone();
         if self.is_new
             || !self.profile.is_base_url(&server.setting)
             || !settings.contains_key(&setting(&server.key))
         {
-            return Ok(settings);
+            return settings;
         }
 
-        let mut routes = crate::inference::all(client).await?;
+        // An update does not need the scope `inference:read`. Without the routes, a key in a header
+        // counts as one that would follow.
+        let mut routes = crate::inference::all(client).await.unwrap_or_default();
         routes.retain(|route| route.provider == self.name);
         let mut keys = self.credentials.iter().map(|credential| &credential.key);
         if keys.all(|key| settings.contains_key(&setting(key)) || is_header_key(key, &routes)) {
             settings.remove(&setting(&server.key));
         }
-        Ok(settings)
+        settings
     }
 
     /// Takes what was `found`, or else the login of a cloud's tool.
