@@ -1,7 +1,9 @@
 //! Changes that give a key another value, another server, or both.
 
+mod api_host;
 mod environment;
 mod exports;
+mod profiles;
 mod stopped_routes;
 
 use std::collections::BTreeSet;
@@ -263,85 +265,6 @@ async fn a_key_with_its_own_server_does_not_follow_the_address_of_its_provider()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_profile_that_ignores_a_setting_does_not_release_the_key_to_the_vendor() {
-    for (kind, key, setting, vendor) in [
-        (
-            "openai",
-            "OPENAI_API_KEY",
-            format!("base_url={GATEWAY}"),
-            "api.openai.com",
-        ),
-        (
-            "github",
-            "GITHUB_TOKEN",
-            "GITHUB_HOST=git.corp.example".to_owned(),
-            "api.github.com",
-        ),
-        (
-            "gitlab",
-            "GITLAB_TOKEN",
-            "GITLAB_HOST=git.corp.example".to_owned(),
-            "gitlab.com",
-        ),
-    ] {
-        let team = Team::start().await;
-        team.create(&format!(
-            "--type {kind} --credential {key}=own --config {setting}"
-        ));
-        team.0.write(
-            "profile.yaml",
-            &format!("{{id: {kind}, credentials: [{{name: key, env_vars: [{key}]}}], endpoints: [{{host: {vendor}, port: 443}}]}}"),
-        );
-        team.ok("provider profile import profile.yaml");
-        assert!(!team.hosts_with("own").contains(vendor), "{kind}");
-        team.0.stop().await;
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_profile_adds_an_endpoint_for_its_own_keys_and_says_so() {
-    let team = Team::start().await;
-    let profile = |more: &str| {
-        let text = format!(
-            "{{id: crm, credentials: [{{name: key, env_vars: [KEY]}}], config: [{{name: HOST, format: host}}], \
-             endpoints: [{{host: '{{HOST}}', port: 443}}{more}]}}"
-        );
-        team.0.write("profile.yaml", &text);
-    };
-    profile("");
-    team.ok("provider profile import profile.yaml");
-    team.create("--type crm --credential KEY=own --config HOST=crm.corp.example");
-
-    profile(", {host: files.crm.example, port: 443}");
-    let said = team.ok("provider profile update profile.yaml").err;
-    assert!(
-        said.contains("KEY of provider llm may also be sent to files.crm.example:443"),
-        "{said}"
-    );
-    assert_eq!(team.hosts_with("own").len(), 2);
-    team.0.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_profile_does_not_give_the_providers_host_a_key_that_has_its_own_server() {
-    let team = Team::start().await;
-    team.create(
-        "--type generic-oauth2 --credential ACCESS_TOKEN=own --config API_HOST=api.corp.example",
-    );
-    team.ok(&format!(
-        "provider update llm --credential OTHER_KEY=other --config server.OTHER_KEY={GATEWAY}"
-    ));
-
-    let profile = team.ok("provider profile export generic-oauth2").out;
-    team.0.write("profile.yaml", &profile);
-    team.ok("provider profile import profile.yaml");
-
-    assert!(team.hosts_with("own").contains("api.corp.example"));
-    assert!(!team.hosts_with("other").contains("api.corp.example"));
-    team.0.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn a_script_that_omits_the_key_of_a_route_gets_a_warning_and_no_check() {
     let team = Team::with_vendor().await;
     team.ok("provider update llm --credential OTHER_KEY=other");
@@ -406,23 +329,6 @@ async fn a_github_app_keeps_its_key_for_another_installation_but_not_for_another
     assert!(status.contains("\"77\""), "{status}");
     let moved = team.run("provider refresh configure llm --credential-key GITHUB_TOKEN --token-url http://127.0.0.1:10");
     assert!(moved.err.contains("another endpoint"), "{moved:#?}");
-    team.0.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn replacing_a_profile_of_the_platform_by_a_file_is_announced() {
-    let team = Team::start().await;
-    let profile = |host: &str| format!("{{id: crm, endpoints: [{{host: {host}, port: 443}}]}}");
-    team.0.write("profile.yaml", &profile("new.example"));
-    team.ok("provider profile import profile.yaml --platform");
-
-    let applied = team.apply(&format!("platform_profiles: [{}]", profile("old.example")));
-    assert!(
-        applied
-            .err
-            .contains("replaces the profile that all workspaces use"),
-        "{applied:#?}"
-    );
     team.0.stop().await;
 }
 
@@ -527,28 +433,6 @@ async fn a_file_restores_its_gateway_after_a_return_to_the_vendor_by_hand() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_new_host_of_a_profile_waits_for_the_new_key_in_the_same_files() {
-    let team = Team::start().await;
-    let profile = |host: &str| {
-        format!(
-            "profiles: [{{id: crm, credentials: [{{name: key, env_vars: [OPENAI_API_KEY]}}], \
-             endpoints: [{{host: {host}, port: 443}}]}}]\n"
-        )
-    };
-    team.apply(&(profile("old.example") + &static_key("").replace("openai", "crm")));
-    team.ok("sandbox create box --provider llm");
-
-    let file = profile("new.example") + &command_key("").replace("openai", "crm");
-    assert_eq!(team.apply(&file).code, Some(3));
-    assert_eq!(team.hosts_with("new"), BTreeSet::new());
-
-    team.0.write("vault", "printed");
-    team.ok("provider rotate llm --wait");
-    assert_eq!(Vec::from_iter(team.hosts_with("printed")), ["new.example"]);
-    team.0.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn two_credentials_get_a_new_source_and_a_new_server_in_one_change() {
     let team = Team::start().await;
     team.create(
@@ -629,55 +513,6 @@ async fn a_repeated_base_url_takes_back_a_key_although_another_key_is_there() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_key_with_a_new_base_url_leaves_an_unchanged_api_host() {
-    let team = Team::start().await;
-    team.create("--type generic-oauth2 --credential KEY=old --config API_HOST=api.example");
-    let hosts_with = |value| Vec::from_iter(team.hosts_with(value));
-    team.apply(&format!(
-        "providers: [{{name: llm, type: generic-oauth2, credentials: {{KEY: {{file: key}}}}, \
-         config: {{API_HOST: api.example, BASE_URL: '{GATEWAY}'}}}}]"
-    ));
-    assert_eq!(hosts_with("new"), ["llm.corp.example"]);
-
-    // Neither a rotation nor a profile brings that host back.
-    team.0.write("key", "rotated");
-    team.ok("apply -f file.yaml");
-    let profile = team.ok("provider profile export generic-oauth2").out;
-    team.0.write("profile.yaml", &profile);
-    team.ok("provider profile import profile.yaml");
-    assert_eq!(hosts_with("rotated"), ["llm.corp.example"]);
-
-    // A key that comes with that host returns there, and no route takes it to the base URL.
-    team.ok(CHAT);
-    team.ok("provider update llm --credential KEY=own --config API_HOST=api.example");
-    team.ok("inference delete inference.local");
-    assert!(team.run(CHAT).err.contains("--url"));
-    assert_eq!(hosts_with("own"), ["api.example"]);
-    team.0.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_rotation_keeps_both_the_api_host_and_the_base_url() {
-    let team = Team::start().await;
-    let (host, url) = (
-        "--config API_HOST=api.example",
-        format!("--config BASE_URL={GATEWAY}"),
-    );
-    team.create(&format!(
-        "--type generic-oauth2 --credential KEY=old {host} {url}"
-    ));
-
-    for settings in [host, &url, &format!("{host} {url}")] {
-        team.ok(&format!(
-            "provider update llm --credential KEY=new {settings}"
-        ));
-        let hosts = Vec::from_iter(team.hosts_with("new"));
-        assert_eq!(hosts, ["api.example", "llm.corp.example"], "{settings}");
-    }
-    team.0.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn a_rotation_that_repeats_its_resource_stops_no_route() {
     let url = |name| format!("https://{name}.openai.azure.com/openai/v1");
     let team = Team::start().await;
@@ -737,24 +572,6 @@ async fn a_rotation_gets_a_warning_if_its_repeated_server_has_none_of_its_routes
 
     team.ok(&format!("{CHAT} --url {GATEWAY}"));
     assert!(!rotate("newer").contains(WARNING));
-    team.0.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_file_takes_a_routed_key_to_its_new_api_host_beside_another_key() {
-    let team = Team::start().await;
-    team.create(
-        "--type generic-oauth2 --credential KEY=old --credential SPARE_KEY=spare \
-         --config API_HOST=old.example",
-    );
-    team.0.write("spare", "spare");
-    let file = format!(
-        "providers: [{{name: llm, type: generic-oauth2, config: {{API_HOST: new.example}}, \
-         credentials: {{KEY: {{file: key}}, SPARE_KEY: {{file: spare}}}}}}]\n\
-         routes: [{{provider: llm, model: m, credential_key: KEY, url: '{GATEWAY}'}}]"
-    );
-    team.apply(&file).succeeds();
-    assert_eq!(Vec::from_iter(team.hosts_with("new")), ["new.example"]);
     team.0.stop().await;
 }
 
