@@ -2,9 +2,15 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::Value;
+use axum::routing::get;
+use axum::{Json, Router};
+use jsonwebtoken::jwk::Jwk;
+use jsonwebtoken::{Algorithm, EncodingKey, Header};
+use serde_json::{Value, json};
+use tokio::net::TcpListener;
 
 use super::{CHAT, GATEWAY, Team};
+use crate::test_env::{ADMIN_TOKEN, TestEnv};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_key_from_the_environment_brings_its_server() {
@@ -187,5 +193,59 @@ async fn the_header_key_of_a_stopped_route_does_not_keep_a_key_from_its_base_url
         ["eu.corp.example"]
     );
     assert_eq!(team.hosts_with("team"), BTreeSet::new());
+    team.0.stop().await;
+}
+
+/// Starts an OpenID provider, and returns its URL and an editor's token with these scopes.
+async fn editors_token(scope: &str) -> (String, String) {
+    let pair = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
+    let key = EncodingKey::from_ec_der(pair.serialized_der());
+    let mut jwk = Jwk::from_encoding_key(&key, Algorithm::ES256).unwrap();
+    jwk.common.key_id = Some("k".to_owned());
+
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    let discovery = json!({"issuer": url, "jwks_uri": format!("{url}/keys")});
+    let pages = Router::new()
+        .route("/.well-known/openid-configuration", get(Json(discovery)))
+        .route("/keys", get(Json(json!({"keys": [jwk]}))));
+    tokio::spawn(axum::serve(listener, pages).into_future());
+
+    let header = Header {
+        kid: jwk.common.key_id,
+        ..Header::new(Algorithm::ES256)
+    };
+    let claims = json!({
+        "iss": url, "aud": "evermint", "sub": "ci", "roles": ["dev"], "scope": scope,
+        "exp": jsonwebtoken::get_current_timestamp() + 3600,
+    });
+    (url, jsonwebtoken::encode(&header, &claims, &key).unwrap())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_import_needs_no_scope_for_routes() {
+    let (issuer, token) = editors_token("provider:read provider:write").await;
+    let env = TestEnv::start_with(Some(ADMIN_TOKEN), |_, settings| {
+        settings.oidc_issuer = Some(issuer);
+        settings.oidc_audience = Some("evermint".to_owned());
+        settings.oidc_roles = vec!["dev=editor@default".parse().unwrap()];
+        settings.oidc_scopes_claim = Some("scope".to_owned());
+    });
+    let team = Team(env.await);
+    team.create(&format!(
+        "--type openai --credential OPENAI_API_KEY=old --config server.OPENAI_API_KEY={GATEWAY}"
+    ));
+    let editor = format!(
+        "EVERMINT_ADMIN_TOKEN_FILE={}",
+        team.0.write("editor", &token)
+    );
+
+    let listed = team.run(&format!("{editor} inference list"));
+    assert!(listed.err.contains("inference:read"), "{listed:#?}");
+
+    team.ok(&format!(
+        "{editor} OPENAI_API_KEY=new OPENAI_BASE_URL={GATEWAY} provider update llm --from-existing"
+    ));
+    assert_eq!(Vec::from_iter(team.hosts_with("new")), ["llm.corp.example"]);
     team.0.stop().await;
 }
