@@ -127,13 +127,13 @@ def lose_owner(directory, first_port, lifetime, *, restarts, owner_leads):
         return program.communicate(timeout=60)[0].split()
 
 
-def test_no_call_fails_for_tokens_of_seven_minutes_or_for_two_minutes_if_the_owner_restarts(tmp_path):
-    cases = [(420, False, False), (420, False, True), (120, True, False), (120, True, True)]
+def test_no_call_fails_for_tokens_of_seven_minutes_or_for_one_minute_if_the_owner_restarts(tmp_path):
+    cases = [(420, False, False), (420, False, True), (120, True, False), (120, True, True), (60, True, False), (60, True, True)]
 
     # The cases mostly wait, so they run side by side.
     def run(n):
         lifetime, restarts, owner_leads = cases[n]
-        return lose_owner(tmp_path / str(n), 7800 + 10 * n, lifetime, restarts=restarts, owner_leads=owner_leads)
+        return lose_owner(tmp_path / str(n), 7780 + 10 * n, lifetime, restarts=restarts, owner_leads=owner_leads)
 
     with ThreadPoolExecutor(len(cases)) as pool:
         results = list(pool.map(run, range(len(cases))))

@@ -16,6 +16,7 @@ use crate::credential::{Credential, Doubt, Phase, Refresh, RefreshConfig, Respon
 use crate::derived;
 use crate::id::{CredentialId, Generation, ReplicaId};
 use crate::refresh::{self, Served};
+use crate::settings::Settings;
 use crate::state::State;
 use crate::strategy::ReplayPolicy;
 use crate::time::UnixMs;
@@ -33,7 +34,7 @@ const LAST_RESORT_RESERVE_MAX: Duration = Duration::from_secs(300);
 
 /// The time in milliseconds from the request for a token until its replacement: as
 /// [`refresh::due_after_ms`], or sooner if the token would otherwise expire while the cluster waits
-/// for an absent owner.
+/// for an owner that has failed.
 pub fn due_after_ms(
     state: &State,
     config: &RefreshConfig,
@@ -46,15 +47,8 @@ pub fn due_after_ms(
         return usual;
     }
 
-    // After the wait, the retry needs some time too.
-    let settings = state.settings();
-    let wait = settings.ticket_ttl_ms + settings.doubt_wait_ms;
-    let needed = wait + 2 * settings.ticket_margin_ms;
-
-    // Each further mint can lose the grant. A very short token would need half as many again, and
-    // still expire early in the wait.
-    let is_too_short = lifetime_ms < wait + wait / 2;
-    if is_too_short || lifetime_ms - usual >= needed {
+    let needed = lead_for_failed_owner_ms(&state.settings(), lifetime_ms);
+    if lifetime_ms - usual >= needed {
         return usual;
     }
 
@@ -63,6 +57,23 @@ pub fn due_after_ms(
     let lead = longest - refresh::jitter(credential, ("due", generation.0), spread);
     let not_before = config.timing.not_before_ms.unwrap_or(0);
     (lifetime_ms - lead).max(not_before).min(usual)
+}
+
+/// How long before its expiry a token has to be replaced, to outlast a failure of the owner in that
+/// mint. Each further mint can lose the grant, so a short token is prepared only for a short failure.
+fn lead_for_failed_owner_ms(settings: &Settings, lifetime_ms: u64) -> u64 {
+    let absence = settings.ticket_ttl_ms + settings.doubt_wait_ms;
+
+    // A restarted owner waits one margin for the issuer. The other is for its start and the retry.
+    let restart = 2 * settings.ticket_margin_ms;
+
+    if lifetime_ms >= absence + absence / 2 {
+        absence + restart
+    } else if lifetime_ms >= 2 * restart {
+        restart
+    } else {
+        0
+    }
 }
 
 /// Whether another replica would take over from an owner that fails during a mint, but could not

@@ -109,6 +109,17 @@ fn a_token_of_five_minutes_is_replaced_after_half_of_its_lifetime() {
 }
 
 #[test]
+fn a_token_of_one_minute_outlasts_a_restart_of_the_owner() {
+    for lifetime in [40, 59, 60, 75] {
+        let leads = leads(cluster(), lifetime);
+        assert!(
+            leads.iter().all(|lead| (20..=22).contains(lead)),
+            "{lifetime} s: {leads:?}"
+        );
+    }
+}
+
+#[test]
 fn no_mint_comes_sooner_where_that_gains_nothing() {
     let grant = |replay| config(Strategy::OAuth2RefreshToken, replay);
     let mut with_window = grant(STRICT);
@@ -120,6 +131,7 @@ fn no_mint_comes_sooner_where_that_gains_nothing() {
             grant(STRICT),
             WAIT,
         ),
+        ("a token that expires during a restart", grant(STRICT), 39),
         (
             "a token that is replaced early enough",
             grant(STRICT),
