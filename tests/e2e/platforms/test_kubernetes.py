@@ -70,6 +70,8 @@ def test_the_issuer_of_an_editor_gets_no_token_of_the_replica(cluster):
     cluster.issue("second-evermint")
     cluster.wait_until_ready("second-evermint-0")
     inside = "kubectl exec second-evermint-0 --"
+    # The pod's names lead to it a moment after it is ready.
+    wait_for("the pod's names", lambda: shell.works(f"{inside} evermint provider list"))
     shell.run(f"{inside} {PROVIDER}")
     shell.run(f"{inside} evermint client create x --provider crm --issuer {url} --audience evermint --claim sub=x")
 
