@@ -101,6 +101,14 @@ impl World {
 
         note(format!("m{owner} is killed in its mint"));
         self.stop(owner, Crash::Kill);
+
+        // An owner that restarts ends its ticket itself. Only without it does the retry depend on
+        // the leader's timer, so it stays away in every second run of this scenario.
+        if (self.seed / 32).is_multiple_of(2) {
+            self.machines[owner].starts_at = Some(FAULTS_END_MS);
+            self.checks.disturb_until(FAULTS_END_MS);
+        }
+
         let leader_stops_at = sent_at + TICKET_TTL_MS - self.rng.random_range(500..1_500);
         self.run_until(leader_stops_at);
 
