@@ -11,6 +11,7 @@ use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom as _;
 use rand::{Rng as _, SeedableRng as _};
 use tempfile::TempDir;
+use tracing_subscriber::fmt::format::Writer;
 
 use crate::checks::{self, Checks, Evidence};
 use crate::disk::{Crash, Disk, Image};
@@ -94,12 +95,13 @@ impl World {
         checks::watch_panics();
         if let Ok(filter) = std::env::var("RUST_LOG") {
             // Another thread does this, because it would use up random numbers of this one.
-            let init = || {
+            let timer: fn(&mut Writer) -> std::fmt::Result = |out| write!(out, "@{}", now());
+            let init = move || {
                 tracing_subscriber::fmt()
                     .with_env_filter(filter)
                     .with_writer(std::io::stderr)
                     .with_ansi(false)
-                    .without_time()
+                    .with_timer(timer)
                     .init()
             };
             std::thread::spawn(init).join().unwrap();
