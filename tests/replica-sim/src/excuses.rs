@@ -45,6 +45,7 @@ pub enum Risk {
 pub struct Excuses {
     risks: BTreeSet<Risk>,
     used_for: BTreeSet<&'static str>,
+    has_late_majority: bool,
 }
 
 impl Excuses {
@@ -80,7 +81,16 @@ impl Excuses {
         )
     }
 
+    /// Records that a retry has missed a grace period because no majority worked in time. This is
+    /// no [`Risk`], so it excuses nothing else.
+    pub fn note_late_majority(&mut self) {
+        self.has_late_majority = true;
+    }
+
     pub fn summary(&self) -> String {
+        if self.has_late_majority {
+            return "a missed grace period excused by the lack of a majority".to_owned();
+        }
         if self.used_for.is_empty() {
             return "all checks applied".to_owned();
         }

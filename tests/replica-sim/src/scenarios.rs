@@ -15,11 +15,16 @@ use crate::host::{TICK_MS, note, now};
 use crate::issuer::Request;
 use crate::network::Cut;
 use crate::process::TICKET_TTL_MS;
-use crate::workload::GRANT_WITH_GRACE;
+use crate::workload::{GRACE_MS, GRANT_WITH_GRACE};
 use crate::world::{FAULTS_END_MS, World};
 
 /// By this time, all replicas have joined and vote.
 const GROWN_AT_MS: u64 = 12_000;
+
+/// How soon after a lost request a majority has to work again, for a retry in the grace period.
+/// No retry starts in the last fifth of that period. On the slowest network, the two tickets and
+/// the expiry between them take another two seconds.
+const MAJORITY_NEEDED_AFTER_MS: u64 = GRACE_MS / 5 * 4 - 2_000;
 
 /// The family of faults on which a seed concentrates.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -112,16 +117,41 @@ impl World {
         let leader_stops_at = sent_at + TICKET_TTL_MS - self.rng.random_range(500..1_500);
         self.run_until(leader_stops_at);
 
-        if let Some(leader) = self.leading_machine() {
-            note(format!("the leader on m{leader} is restarted"));
-            self.machines[leader].process.as_ref().unwrap().terminate();
-        }
         self.checks.disturb_until(now() + TICKET_TTL_MS);
+        let resumed_at = self.restart_leader();
         self.run_until(FAULTS_END_MS);
 
-        if self.deployment.issuers.lock().grants[&GRANT_WITH_GRACE].has_refused_reuse {
+        if !self.deployment.issuers.lock().grants[&GRANT_WITH_GRACE].has_refused_reuse {
+            return;
+        }
+        if resumed_at.is_some_and(|at| at > sent_at + MAJORITY_NEEDED_AFTER_MS) {
+            self.checks.excuses.note_late_majority();
+        } else {
             violated("G13", "the retry has missed the grace period");
         }
+    }
+
+    /// Restarts the leader, and returns when the cluster has applied its first entry after the
+    /// leader's exit.
+    fn restart_leader(&mut self) -> Option<u64> {
+        let leader = self.leading_machine()?;
+        note(format!("the leader on m{leader} is restarted"));
+        self.machines[leader].process.as_ref().unwrap().terminate();
+        self.run_during_faults_until(|world| world.machines[leader].process.is_none())?;
+
+        let position = self.checks.newest().meta.position;
+        self.run_during_faults_until(|world| world.checks.newest().meta.position > position)
+    }
+
+    /// Returns the time at which `condition` holds; `None` if the faults end first.
+    fn run_during_faults_until(&mut self, condition: impl Fn(&Self) -> bool) -> Option<u64> {
+        while now() < FAULTS_END_MS {
+            self.run_until(now() + TICK_MS);
+            if condition(self) {
+                return Some(now());
+            }
+        }
+        None
     }
 
     /// The disk of an owner fails while the issuer responds, and works again after the owner's

@@ -35,7 +35,7 @@ pub const CREDENTIALS: [Option<ReplayPolicy>; 7] = [
 
 /// The grant whose issuer has a grace period, and the length of that period.
 pub const GRANT_WITH_GRACE: ProviderId = ProviderId(3);
-const GRACE_MS: u64 = 12_000;
+pub const GRACE_MS: u64 = 12_000;
 
 /// A sandbox whose lifetime is longer than any run, but shorter than the errors of wrong clocks.
 pub const SANDBOX: SandboxId = SandboxId(1);
