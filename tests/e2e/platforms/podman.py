@@ -42,6 +42,9 @@ def start(shell: Shell) -> None:
         "PATH": f"{compose.parent}:{shell.variables['PATH']}:/usr/sbin",
     }
 
+    # In a container, such as that of CI, the directory is on an overlay, which cannot hold podman's overlays.
+    shell.run("mkdir store; mount -t tmpfs tmpfs store")
+
     shell.run(f"""mount -t tmpfs tmpfs /run; mkdir /run/networks; ip address add {HOST}/32 dev lo
         podman import {HERE}/images/debian.tar docker.io/library/debian:bookworm-slim
         podman tag debian:bookworm-slim docker.io/curlimages/curl
