@@ -129,7 +129,10 @@ async fn answer(State(context): State<Arc<Context>>, request: Request) -> Respon
     }
     if !is_live {
         let challenge = [(header::WWW_AUTHENTICATE, "Basic realm=\"test\"")];
-        return (StatusCode::UNAUTHORIZED, challenge).into_response();
+        // Registries send this with their challenge, and docker 20.10 requires it.
+        let version =
+            (area == "v2").then_some([("docker-distribution-api-version", "registry/2.0")]);
+        return (StatusCode::UNAUTHORIZED, challenge, version, ()).into_response();
     }
     match area {
         "git" => git(&context.repositories, request).await,
