@@ -5,6 +5,7 @@ import json
 import os
 import socket
 import subprocess
+import tempfile
 import threading
 
 import mocks
@@ -16,6 +17,10 @@ from mocks.world import world
 from sandbox import Sandbox
 
 WORKSPACES = (f"workspace-{n}" for n in itertools.count())
+
+# The users' homes are temporary directories, but must not be below /tmp. Codex refuses to create its helpers there, and
+# with Debian 12's bubblewrap it cannot run a command without them.
+tempfile.tempdir = "/var/tmp"
 
 
 def pytest_sessionstart():

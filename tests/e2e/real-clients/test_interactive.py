@@ -5,6 +5,7 @@ import os
 import pty
 import re
 import select
+import shutil
 import signal
 import subprocess
 import termios
@@ -68,6 +69,8 @@ def laptop(site):
             *modules.glob("@anthropic-ai/claude-code-linux-*64"),
             *modules.glob("opencode-linux-*64/bin"),
             modules / ".bin",
+            # Codex and Gemini CLI start with Node, which the system may lack.
+            os.path.dirname(shutil.which("node")),
         ]
         laptop.variables |= {
             "PATH": os.pathsep.join(map(str, [*agents, laptop.variables["PATH"]])),
