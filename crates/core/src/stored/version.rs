@@ -10,9 +10,9 @@
 ///
 /// The feature `next-version` of this crate pretends to be the next version, for tests of upgrades.
 pub const FEATURE_LEVEL: u32 = if cfg!(feature = "next-version") {
-    11
+    12
 } else {
-    10
+    11
 };
 
 /// From this level on, replicas store audit records and answers in groups.
@@ -41,6 +41,9 @@ pub const LEVEL_9: u32 = 9;
 
 /// The level of release 0.1.9.
 pub const LEVEL_10: u32 = 10;
+
+/// The level of release 0.1.10.
+pub const LEVEL_11: u32 = 11;
 
 /// A command, stored field or rule that replicas of an earlier release do not know.
 ///
@@ -180,6 +183,10 @@ pub enum Feature {
     WholeAccountIds,
     /// A backend may add rules to an attachment that it may no longer make.
     TightenedAttachments,
+    /// A change of a connector reaches its connections in batches.
+    BatchedReschedules,
+    /// Providers and credentials are stored and sent in compressed groups.
+    PackedRecords,
 }
 
 impl Feature {
@@ -243,6 +250,7 @@ impl Feature {
             | Self::UserKeys
             | Self::WholeAccountIds
             | Self::TightenedAttachments => LEVEL_10,
+            Self::BatchedReschedules | Self::PackedRecords => LEVEL_11,
         }
     }
 }
