@@ -183,6 +183,10 @@ pub enum Feature {
     WholeAccountIds,
     /// A backend may add rules to an attachment that it may no longer make.
     TightenedAttachments,
+    /// Storing a user's key is a routine record of the audit trail.
+    RoutineUserKeys,
+    /// An Azure endpoint that is stored as the name of its resource keeps its cloud.
+    AzureClouds,
     /// A change of a connector reaches its connections in batches.
     BatchedReschedules,
     /// Providers and credentials are stored and sent in compressed groups.
@@ -250,7 +254,10 @@ impl Feature {
             | Self::UserKeys
             | Self::WholeAccountIds
             | Self::TightenedAttachments => LEVEL_10,
-            Self::BatchedReschedules | Self::PackedRecords => LEVEL_11,
+            Self::RoutineUserKeys
+            | Self::AzureClouds
+            | Self::BatchedReschedules
+            | Self::PackedRecords => LEVEL_11,
         }
     }
 }
