@@ -137,6 +137,16 @@ sandbox get ruled
 sandbox delete ruled
 provider delete tools
 """
+# These commands exist from 0.1.9 on.
+USER_KEY_COMMANDS = """
+connector create own --type openai --connect-url https://app.example/key
+connector set-key own --user u-1 --key made-up-key
+connector get own
+connector get own --user u-1
+connector connections own
+connector disconnect own --user u-1
+connector delete own
+"""
 JSON_PATHS = """
 providers providers/user providers/user/refreshes refreshes revocations webhooks routes audit cluster keys clients
 clients/other connectors connectors/crm connectors/crm/connections connectors/crm/connections/u-1 profiles/ledger
@@ -189,6 +199,8 @@ def answers(program: Path) -> Iterator[str]:
             yield from _commands(replica, GATEWAY_COMMANDS)
         if replica.has_backends:
             yield from _commands(replica, BACKEND_COMMANDS)
+        if replica.has_user_keys:
+            yield from _commands(replica, USER_KEY_COMMANDS)
         yield from _profiles(replica)
         if not replica.is_first_release:
             yield from _replica_routes(replica)

@@ -132,6 +132,7 @@ class Replica(replicas.Replica):
         self.has_model_gateways = "--protocol" in run(program, "inference", "set", "--help").stdout
         self.keeps_replaced_tokens = "--clone" in run(program, "agent", "run", "--help").stdout
         self.has_backends = "--backend" in run(program, "client", "create", "--help", check=False).stdout
+        self.has_user_keys = run(program, "connector", "set-key", "--help", check=False).returncode == 0
         self.has_key_commands = "--from-command" in run(program, "provider", "create", "--help").stdout
 
     def options(self) -> list[str]:

@@ -105,6 +105,8 @@ class GoldenCase(unittest.TestCase):
             rules = replica.call("sandbox get ruled -o json").stdout
             self.assertIn("get_*", rules)
             self.assertIn("get_secret", rules)
+        if self.expected.get("has_user_keys"):
+            self.assertIn("user-key", replica.call("sandbox bundle keyed --reveal -o json").stdout)
 
         replica.call("audit verify")
         records = [json.loads(line) for line in replica.call("audit export").stdout.splitlines()]

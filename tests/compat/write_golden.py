@@ -118,6 +118,10 @@ def fill(replica: Replica, deletes: bool) -> None:
         replica.call("provider create tools --type mcp --config MCP_HOST=tools.example --credential MCP_ACCESS_TOKEN=t")
         replica.call("sandbox create ruled")
         replica.call("sandbox attach ruled tools --allow-tool get_* --deny-tool get_secret")
+    if replica.has_user_keys:
+        replica.call("connector create own --type openai")
+        replica.call("connector set-key own --user u-1 --key user-key")
+        replica.call("sandbox create keyed --user u-1 --provider own")
     if deletes:
         replica.add_grant("revoked")
         replica.call("provider delete revoked --revoke --wait")
@@ -167,6 +171,7 @@ def write_cluster(program: Path, home: Path, size: int) -> None:
         expected = {
             "providers": first.json("provider list --all-workspaces")["providers"],
             "audit": [json.loads(line) for line in audit],
+            "has_user_keys": first.has_user_keys,
         }
         if not first.is_first_release:
             first.call("cluster backup --out backup")

@@ -1,4 +1,4 @@
-//! Random scripts have the same results as with the last two releases.
+//! Random scripts have the same results as with the last three releases.
 
 use std::process::Command;
 
@@ -14,11 +14,17 @@ fn compare_with(commit: &str) {
 }
 
 #[test]
+fn scripts_differ_from_release_0_1_9_only_as_intended() {
+    compare_with("7a731ce");
+}
+
+/// Users may skip a release.
+#[test]
 fn scripts_differ_from_release_0_1_8_only_as_intended() {
     compare_with("f2b79f8");
 }
 
-/// Users may skip a release, and 0.1.8 broke some scripts that 0.1.7 ran.
+/// Release 0.1.8 broke some scripts that 0.1.7 ran.
 #[test]
 fn scripts_differ_from_release_0_1_7_only_as_intended() {
     compare_with("2f5462c");
