@@ -86,6 +86,9 @@ fn ibm_remedy(code: &str) -> Option<&'static str> {
         "BXNIM0415E" => {
             "the API key is unknown: it was deleted, mistyped, or created a moment ago; if the error persists, configure the refresh with a new key"
         }
+        "BXNIM0462E" => {
+            "the API key is disabled: enable it in IBM Cloud, or configure the refresh with a new key"
+        }
         "BXNIM0109E" | "BXNIM0106E" => {
             "IBM rejects the form of the request: check the token endpoint and the API key"
         }
@@ -198,6 +201,13 @@ mod tests {
             ..generic
         };
         assert!(remedy(class, schema, &rapt).contains("session control"));
+        let disabled = IssuerError {
+            code: "BXNIM0462E".to_owned(),
+            ..IssuerError::default()
+        };
+        assert!(
+            remedy(FailureClass::UnknownRefusal, schema, &disabled).contains("key is disabled")
+        );
     }
 
     #[test]

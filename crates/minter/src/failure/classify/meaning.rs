@@ -78,6 +78,14 @@ const PERMANENTLY_INVALID: &[&str] = &[
     "no longer",
 ];
 
+/// Words with which an issuer asks for a better refresh token than the one that it has got. Shopify
+/// says "This request requires an active refresh_token".
+const USABLE_REFRESH_TOKEN: &[&str] = &[
+    "an active refresh token",
+    "a valid refresh token",
+    "an unexpired refresh token",
+];
+
 /// Words that are permanent only when they describe a token. A user or a connection can be "not
 /// found" temporarily.
 const INVALID_TOKEN: &[&str] = &[
@@ -209,9 +217,9 @@ impl Words {
             // "Invalid scope for this refresh token" is not about the grant. `OTHER_SUBJECTS` would
             // exclude too much here, such as "refresh token expired or issued to another client".
             let other_causes = ["secret", "assertion", "certificate", "disabled", "scope"];
-            let blames_something_else =
-                self.contains_any(MALFORMED_REQUEST) || self.contains_any(&other_causes);
-            let has_ended = token_has_ended && !blames_something_else;
+            let is_refused = (token_has_ended && !self.contains_any(MALFORMED_REQUEST))
+                || (self.contains_any(USABLE_REFRESH_TOKEN) && !self.contains_any(&["grant type"]));
+            let has_ended = is_refused && !self.contains_any(&other_causes);
 
             // A revoked refresh token is dead, whatever else the sentence mentions.
             return (has_ended || self.contains_any(&["revoked"])).then_some(DeadGrant::Named);

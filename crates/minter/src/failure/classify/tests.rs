@@ -108,7 +108,13 @@ fn a_dead_grant_is_recognized_by_its_meaning() {
         (401, "The refresh token is no longer valid", GrantRefused),
         (422, r#"{"message":"Refresh token has expired"}"#, GrantRefused),
         (404, r#"{"error":"refresh_token_not_found"}"#, GrantRefused),
+        // Shopify, https://community.shopify.dev/t/35182
+        (401, r#"{"error":"invalid_request","error_description":"This request requires an active refresh_token"}"#, GrantRefused),
+        (401, r#"{"error":"invalid_request","error_description":"This request requires an active refresh_token to be present."}"#, GrantRefused),
+        (400, r#"{"error":"invalid_request","error_description":"A valid refresh token is required"}"#, GrantRefused),
         // Something else has ended.
+        (400, r#"{"error":"invalid_request","error_description":"This request requires a refresh_token"}"#, ConfigRefused),
+        (400, r#"{"error":"invalid_request","error_description":"Send a valid refresh token and client secret"}"#, ConfigRefused),
         (401, r#"{"error":"invalid_client","error_description":"The client of this refresh token is invalid"}"#, ConfigRefused),
         (401, r#"{"error":"unauthorized_client","error_description":"The client secret has expired"}"#, ConfigRefused),
         (400, r#"{"error":"invalid_request","error_description":"Invalid grant_type: refresh_token"}"#, ConfigRefused),
