@@ -36,6 +36,12 @@ impl Signer {
         )
     }
 
+    pub(crate) fn rsa(kid: &'static str) -> Self {
+        let pair = rcgen::KeyPair::generate_for(&rcgen::PKCS_RSA_SHA256).unwrap();
+        let key = EncodingKey::from_rsa_pem(pair.serialize_pem().as_bytes()).unwrap();
+        Self::of(kid, Algorithm::RS256, key)
+    }
+
     pub(crate) fn edwards(kid: &'static str) -> Self {
         let pair = Ed25519KeyPair::generate().unwrap();
         let x = URL_SAFE_NO_PAD.encode(pair.public_key().as_ref());

@@ -457,3 +457,24 @@ async fn every_way_of_adding_a_destination_needs_the_scope_for_live_tokens() {
         assert_eq!(outcomes.map(code), [expected; 3], "{scope}");
     }
 }
+
+/// RFC 7518 §6.3.1.1 describes the libraries that write a zero in front of the modulus.
+#[tokio::test]
+async fn a_key_with_padding_or_a_leading_zero_verifies_tokens() {
+    use base64::engine::general_purpose::{STANDARD, URL_SAFE};
+
+    for (mut signer, member, zeros, engine) in [
+        (Signer::rsa("key"), "n", 1, URL_SAFE_NO_PAD),
+        (Signer::rsa("key"), "n", 0, STANDARD),
+        (Signer::rsa("key"), "e", 1, URL_SAFE),
+        (Signer::new("key"), "x", 0, URL_SAFE),
+    ] {
+        let number = URL_SAFE_NO_PAD.decode(signer.jwk[member].as_str().unwrap());
+        let written = engine.encode([vec![0; zeros], number.unwrap()].concat());
+        signer.jwk[member] = written.into();
+
+        let harness = guarded(&Idp::new(&[&signer]), oidc()).await;
+        let token = signer.sign(&claims("ops"));
+        assert_eq!(read(&harness, &token).await, Code::Ok, "{}", signer.jwk);
+    }
+}

@@ -8,10 +8,13 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use evermint_runtime::incidents::Incident;
 use jsonwebtoken::jwk::{Jwk, PublicKeyUse};
 use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey};
 use serde::Deserialize;
+use serde_json::Value;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -86,6 +89,31 @@ impl PublicKey {
         is_allowed(algorithm)
             && self.key.family().algorithms().contains(&algorithm)
             && self.algorithm.is_none_or(|only| only == algorithm)
+    }
+}
+
+/// Rewrites the numbers of a key as [RFC 7518 §2](https://www.rfc-editor.org/rfc/rfc7518#section-2)
+/// requires. Some providers use padding or plain base64, and some keep the zero that Java puts in
+/// front of an RSA modulus.
+fn normalize_numbers(jwk: &mut Value) {
+    for name in ["n", "e", "x", "y"] {
+        let Some(Value::String(text)) = jwk.get_mut(name) else {
+            continue;
+        };
+        let url_safe = text
+            .trim_end_matches('=')
+            .replace('+', "-")
+            .replace('/', "_");
+        let Ok(bytes) = URL_SAFE_NO_PAD.decode(url_safe) else {
+            continue;
+        };
+
+        // A curve's coordinates have a fixed length, so their zeros stay.
+        let zeros = match name {
+            "n" | "e" => bytes.iter().take_while(|byte| **byte == 0).count(),
+            _ => 0,
+        };
+        *text = URL_SAFE_NO_PAD.encode(&bytes[zeros..]);
     }
 }
 
@@ -291,7 +319,8 @@ impl Keys {
         };
 
         let set: KeySet = serde_json::from_slice(&set).map_err(KeyFetchError::InvalidKeySet)?;
-        let keys = set.keys.into_iter().filter_map(|jwk| {
+        let keys = set.keys.into_iter().filter_map(|mut jwk| {
+            normalize_numbers(&mut jwk);
             // Keys of unknown types are skipped.
             let jwk: Jwk = serde_json::from_value(jwk).ok()?;
             let kid = jwk.common.key_id.clone()?;
@@ -322,5 +351,5 @@ struct OpenIdConfiguration {
 
 #[derive(Deserialize)]
 struct KeySet {
-    keys: Vec<serde_json::Value>,
+    keys: Vec<Value>,
 }
