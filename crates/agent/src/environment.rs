@@ -23,7 +23,7 @@ use crate::access::overlap;
 use crate::agent::Agent;
 use crate::config::{Cloud, Config};
 use crate::error::Error;
-use crate::metadata::{aws, azure, azure_cli, provider};
+use crate::metadata::{aws, azure, azure_cli, provider, warn_of_further_live_tokens};
 use crate::proxy::ca::Ca;
 
 impl Agent {
@@ -118,6 +118,9 @@ impl Agent {
             azure_cli::install(&snapshot, files, &path, &mut variables)?;
         }
         overlap::warn(&snapshot);
+        if let Some(metadata) = self.server.local.serves(Cloud::Azure) {
+            warn_of_further_live_tokens(&self.state, metadata);
+        }
         if let Some(recorder) = &self.state.recorder {
             let providers = &settings.unoffered_azure_providers;
             recorder.findings.set_unoffered_providers(providers);

@@ -93,7 +93,12 @@ pub(crate) fn google(
             variables.set(name, agent.to_string());
         }
     }
-    if matches!(source, Source::Agent | Source::AgentOrHost) {
+    // The proxy would refuse an emulator on this machine. An isolated program has no other way there.
+    let reaches_emulator = !surroundings.is_isolated
+        && variables
+            .inherited("STORAGE_EMULATOR_HOST")
+            .is_some_and(|host| host != "default" && !host.contains(".googleapis.com"));
+    if matches!(source, Source::Agent | Source::AgentOrHost) && !reaches_emulator {
         variables.offer(GCSFS_OPTIONS.0, GCSFS_OPTIONS.1);
     }
     warn(

@@ -28,7 +28,7 @@ mod runtimes;
 mod shadowed;
 mod switches;
 mod tls_proxy;
-mod tool_hosts;
+pub mod tool_hosts;
 mod variables;
 pub mod vertex;
 pub mod watsonx;

@@ -16,6 +16,7 @@ use crate::env_file::EnvFile;
 use crate::files::{FileError, PublicFiles};
 use crate::models::DUMMY_KEY;
 use crate::switches::GoogleDefaults;
+use crate::tool_hosts::{self, NamedServer};
 use crate::variables::{Variables, placeholders};
 use crate::{azure, git, google, models, rivals, runtimes, shadowed, switches, vertex, watsonx};
 
@@ -44,6 +45,8 @@ pub struct ProgramSettings {
     pub google_region: Option<String>,
     /// Vendors' hosts without a credential to which the program may send the dummy key.
     pub routed_hosts: Vec<&'static str>,
+    /// The servers that the agent, and not the user, has named in a tool's variable.
+    pub named_servers: Vec<NamedServer>,
     /// Whether the program has its own identity for Azure, which the agent must not replace.
     pub has_own_azure_identity: bool,
     /// Whether it is isolated and gets Azure's default credentials from the agent. It then has no
@@ -79,7 +82,7 @@ impl LocalAgent<'_> {
         rivals::set_aliases(&mut variables, snapshot, Variables::has);
         git::configure(&mut variables, snapshot, &agent.proxy());
         let env_file = EnvFile::read();
-        crate::tool_hosts::configure(&mut variables, snapshot, Some(&env_file));
+        let named_servers = tool_hosts::configure(&mut variables, snapshot, Some(&env_file));
         runtimes::use_proxy(&mut variables, &agent);
         runtimes::configure(&mut variables, files, self.address)?;
         models::configure(
@@ -106,6 +109,7 @@ impl LocalAgent<'_> {
         let settings = ProgramSettings {
             google_region: variables.inherited(google::LOCATION).map(str::to_owned),
             routed_hosts: routed_hosts(&variables, snapshot),
+            named_servers,
             has_own_azure_identity: matches!(of_azure, Some(Source::Own(_))),
             has_only_agents_azure_identity: self.surroundings.is_isolated
                 && of_azure == Some(Source::Agent),

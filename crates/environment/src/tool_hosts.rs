@@ -1,12 +1,26 @@
 //! Tells a service's usual tool where its server is.
 //!
 //! Without a variable, glab and gh call the vendor's public service, where the token of a company's
-//! own server does not work.
+//! own server does not work. With it, they also send any other token to that server, so the proxy
+//! has to know each [`NamedServer`].
+
+use std::collections::BTreeMap;
 
 use evermint_client::Snapshot;
 
 use crate::env_file::EnvFile;
 use crate::variables::Variables;
+
+/// A server to which a variable of the agent leads a tool.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NamedServer {
+    /// The variable, such as `GH_HOST`.
+    pub variable: &'static str,
+    /// The host, with its port unless that is 443.
+    pub host: String,
+    /// Parts of the `User-Agent` of the tools that read the variable, in lower case.
+    pub clients: &'static [&'static str],
+}
 
 /// How a tool learns the server for a token.
 struct Tool {
@@ -18,6 +32,8 @@ struct Tool {
     scheme: &'static str,
     /// The domain that the tool calls by default, if there is one.
     vendor: Option<&'static str>,
+    /// See [`NamedServer::clients`].
+    clients: &'static [&'static str],
 }
 
 const TOOLS: [Tool; 4] = [
@@ -26,34 +42,41 @@ const TOOLS: [Tool; 4] = [
         variables: &["GITLAB_HOST", "GITLAB_URI", "GL_HOST"],
         scheme: "",
         vendor: Some("gitlab.com"),
+        clients: &["glab"],
     },
     Tool {
         keys: &["GITHUB_TOKEN", "GH_TOKEN"],
         variables: &["GH_HOST"],
         scheme: "",
         vendor: Some("github.com"),
+        clients: &["github cli", "go-gh"],
     },
     Tool {
         keys: &["SENTRY_AUTH_TOKEN"],
         variables: &["SENTRY_URL"],
         scheme: "https://",
         vendor: Some("sentry.io"),
+        clients: &["sentry-cli"],
     },
     Tool {
         keys: &["DATABRICKS_TOKEN"],
         variables: &["DATABRICKS_HOST", "DATABRICKS_CONFIG_PROFILE"],
         scheme: "https://",
         vendor: None,
+        clients: &["databricks"],
     },
 ];
 
 /// Sets each tool's variable, unless the user has chosen a server, or the sandbox also has a token
 /// for the vendor's. `env_file` is the program's, if it runs on this machine.
+///
+/// Returns the servers that it has named.
 pub(crate) fn configure(
     variables: &mut Variables,
     snapshot: &Snapshot,
     env_file: Option<&EnvFile>,
-) {
+) -> Vec<NamedServer> {
+    let mut named = Vec::new();
     for tool in &TOOLS {
         // A program that loads the file keeps the variables that are set already.
         let is_chosen = tool
@@ -79,8 +102,22 @@ pub(crate) fn configure(
 
         if let Some(host) = tool.server_among(&Vec::from_iter(hosts)) {
             variables.set(tool.variables[0], format!("{}{host}", tool.scheme));
+            named.push(NamedServer {
+                variable: tool.variables[0],
+                host: host.clone(),
+                clients: tool.clients,
+            });
         }
     }
+    named
+}
+
+/// The servers in the variables of a program that the agent has not started.
+pub fn named_for_remote_program(snapshot: &Snapshot) -> Vec<NamedServer> {
+    let plain = snapshot.plain().iter();
+    let sandbox = plain.map(|plain| (plain.key.clone(), plain.value.clone()));
+    let mut variables = Variables::new(BTreeMap::new(), sandbox.collect());
+    configure(&mut variables, snapshot, None)
 }
 
 impl Tool {

@@ -5,6 +5,7 @@ import os
 import random
 import subprocess
 import sys
+import time
 
 import mcp_spellings
 import pytest
@@ -42,9 +43,9 @@ def attach_notes(sandbox, rules):
     sandbox.providers.append("mcp")
 
 
-def call_tools(sandbox, sdk, *tools, path="/mcp"):
+def call_tools(sandbox, sdk, *tools, path="/mcp", options=()):
     """The seconds and the result of each call."""
-    output = sandbox.run(*CLIENTS[sdk], *tools, MCP_URL=f"https://notes.example.com{path}")
+    output = sandbox.run(*CLIENTS[sdk], *tools, options=options, MCP_URL=f"https://notes.example.com{path}")
     return [(float(seconds), result) for seconds, result in (line.split(" ", 1) for line in output.splitlines())]
 
 
@@ -57,6 +58,39 @@ def test_a_client_shows_why_a_tool_is_denied_and_goes_on_in_its_session(sandbox,
     assert f"deny tool {DENIED}" in refusal
     assert seconds < 2
     assert (result, world.tools) == (world.receipt, [ALLOWED])
+
+
+@pytest.mark.parametrize("sdk", CLIENTS)
+def test_a_session_outlasts_a_call_that_its_server_does_not_answer(sandbox, sdk):
+    attach_notes(sandbox, "")
+    world.fault = lambda: time.sleep(10)
+    (_, failure), (_, result) = call_tools(sandbox, sdk, ALLOWED, ALLOWED, path="/json/mcp", options=["--call-timeout", "5s"])
+
+    assert "notes.example.com" in failure
+    assert result == world.receipt
+
+
+@pytest.mark.parametrize("client", [*CLIENTS, "codex", "curl"])
+def test_a_client_fails_without_waiting_if_its_server_is_down(sandbox, client):
+    url = "https://down.example.com/mcp"
+    sandbox.evermint("provider create mcp --type mcp --config host=down.example.com --credential MCP_ACCESS_TOKEN=made-up")
+    sandbox.evermint("sandbox attach agent-1 mcp")
+    if client == "codex":
+        sandbox.attach("azure", GPT)
+        configure_codex(sandbox, f"--model {GPT}", f"--provider mcp --url {url}")
+        command = [*CODEX, "--config", "mcp_servers.mcp.required=true", "Tidy up."]
+    elif client == "curl":
+        listing = json.dumps({"jsonrpc": "2.0", "id": 1, "method": "tools/list"})
+        command = ["curl", "--fail", "--header", "MCP-Protocol-Version: 2025-11-25", "--json", listing, url]
+    else:
+        command = [*CLIENTS[client], ALLOWED]
+
+    run = sandbox.agent_run(*command, MCP_URL=url)
+    done = subprocess.run(**run, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=25, check=False)
+    print(done.stderr)
+    assert done.returncode != 0
+    assert "upstream-unreachable" in done.stderr
+    assert "HTTPStatusError" not in done.stderr, "version 1 of the Python SDK cannot recover from that"
 
 
 @pytest.mark.parametrize("agent", ["claude-code", "codex"])

@@ -1,12 +1,19 @@
 #!/bin/sh
 # Evermint's stand-in for az. It prints the sandbox's placeholder as an access token, and leaves all else to the real az.
 
-resource=management.azure.com previous='' placeholder=''
+resource=management.azure.com previous='' placeholder='' query='' output=json
 for argument in "$@"; do
-    case $previous in --resource | --scope) resource=$argument ;; esac
+    case $previous in
+    --resource | --scope) resource=$argument ;;
+    --query) query=$argument ;;
+    --output | --out | -o) output=$argument ;;
+    esac
     case $argument in
     --resource=* | --scope=*) resource=${argument#*=} ;;
-    --resource-type* | --query*) previous=unsupported && break ;;
+    --query=*) query=${argument#*=} ;;
+    --output=* | --out=* | -o=*) output=${argument#*=} ;;
+    -o?*) output=${argument#-o} ;;
+    --resource-type*) previous=unsupported && break ;;
     esac
     previous=$argument
 done
@@ -28,9 +35,16 @@ has_login() {
 }
 
 if [ "${1:-} ${2:-}" = "account get-access-token" ] && [ -n "$placeholder" ] && [ "$previous" != unsupported ] && ! has_login; then
-    # The placeholder lasts as long as its provider is attached.
-    printf '{"accessToken":"%s","expiresOn":"2099-12-31 00:00:00.000000","expires_on":4102358400,"tokenType":"Bearer"}\n' "$placeholder"
-    exit
+    case $query/$output in
+    /*)
+        # The placeholder lasts as long as its provider is attached.
+        printf '{"accessToken":"%s","expiresOn":"2099-12-31 00:00:00.000000","expires_on":4102358400,"tokenType":"Bearer"}\n' "$placeholder"
+        exit
+        ;;
+    accessToken/tsv) printf '%s\n' "$placeholder" && exit ;;
+    accessToken/json) printf '"%s"\n' "$placeholder" && exit ;;
+    *) ;;
+    esac
 fi
 
 set -f

@@ -42,3 +42,36 @@ pub(crate) fn install(
     variables.insert("PATH".to_owned(), path);
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use super::*;
+
+    #[test]
+    fn a_query_for_the_token_is_printed_as_az_does() {
+        let script = SCRIPT.replace(RESOURCES, "management.azure.com) placeholder=P ;;\n");
+        for (options, expected) in [
+            ("--query accessToken -o tsv", "P\n"),
+            ("--output=tsv --query=accessToken", "P\n"),
+            ("--query accessToken -otsv", "P\n"),
+            ("--query accessToken", "\"P\"\n"),
+            ("--query tenant -o tsv", ""),
+            (
+                "--query accessToken -o tsv --resource https://other.example",
+                "",
+            ),
+        ] {
+            let ran = Command::new("/bin/sh")
+                .args(["-c", &script, "az", "account", "get-access-token"])
+                .args(options.split(' '))
+                .env_clear()
+                .env("PATH", "/nonexistent")
+                .output()
+                .unwrap();
+            assert_eq!(String::from_utf8_lossy(&ran.stdout), expected, "{options}");
+            assert_eq!(ran.status.success(), !expected.is_empty(), "{options}");
+        }
+    }
+}

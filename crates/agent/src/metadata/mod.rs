@@ -26,6 +26,7 @@ use http::StatusCode;
 use crate::access;
 use crate::config::{Cloud, Metadata};
 use crate::metadata::request::MetadataRequest;
+use crate::state::AgentState;
 
 /// The lifetime in the response for a value that does not expire, so that SDKs ask again.
 const DEFAULT_LIFETIME: Duration = Duration::from_secs(3600);
@@ -163,7 +164,36 @@ pub(crate) fn provider_for<'a>(
                 only => only,
             }
         }
-        Err(tie) => Err(tie),
+        // Among several for one resource, the provider with Azure's variables counts.
+        Err(tie) => provider(snapshot, metadata, target).map_err(|_| tie),
+    }
+}
+
+/// Warns of each provider whose live token Azure's endpoint serves for its resource, unless it is the
+/// only one with Azure's variables. The user may have attached it only to be used with a placeholder.
+pub(crate) fn warn_of_further_live_tokens(state: &AgentState, metadata: &Metadata) {
+    if metadata.provider.is_some() {
+        return;
+    }
+
+    let snapshot = state.client.snapshot();
+    let expected = provider(&snapshot, metadata, &state.target).map(|only| only.name);
+    for resource in audience::known_azure_resources(&snapshot) {
+        let Ok(token) = audience::choose_azure(&snapshot, &resource) else {
+            continue;
+        };
+        let name = token.provider();
+        let named = Metadata {
+            cloud: Cloud::Azure,
+            provider: Some(name.to_owned()),
+        };
+        if expected != Ok(name) && provider(&snapshot, &named, &state.target).is_ok() {
+            let text = format!(
+                "--metadata azure gives the program the live token of provider {name}; to serve \
+                 only one provider, use --metadata azure=NAME"
+            );
+            state.hints.warn_once(&text, &text);
+        }
     }
 }
 

@@ -56,9 +56,7 @@ pub(super) fn remove_foreign_credentials(
     endpoint: &ProxyTarget,
     head: &mut Request<()>,
 ) -> Result<(), ErrorResponse> {
-    let variables = bound_to(snapshot, endpoint).flat_map(Credential::variables);
-    let places = Vec::from_iter(variables.map(|variable| &variable.auth));
-
+    let places = token_places(snapshot, endpoint);
     let takes_token_in_path = places
         .iter()
         .any(|place| matches!(place, Auth::Path { .. }));
@@ -83,6 +81,21 @@ pub(super) fn remove_foreign_credentials(
         state.hints.warn_once(&text, &text);
     }
     Ok(())
+}
+
+/// Whether a request has a credential that [`remove_foreign_credentials`] would warn about.
+pub(super) fn has_foreign_credential<B>(
+    snapshot: &Snapshot,
+    endpoint: &ProxyTarget,
+    request: &Request<B>,
+) -> Result<bool, ErrorResponse> {
+    let resolver = snapshot.resolver(&endpoint.host, endpoint.port, request.uri().path())?;
+    let places = token_places(snapshot, endpoint);
+    let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
+
+    let (mut headers, mut uri) = (request.headers().clone(), request.uri().clone());
+    Ok(remove_from_headers(&resolver, &places, false, &mut headers)
+        || remove_from_query(&resolver, &places, endpoint, is_read, &mut uri)?)
 }
 
 /// Applies the rules of the endpoint's credentials to a request that has none of their tokens. It passes
@@ -127,6 +140,12 @@ fn bound_to<'a>(
 ) -> impl Iterator<Item = Credential<'a>> {
     let credentials = snapshot.credentials();
     credentials.filter(|c| c.endpoint(&endpoint.host, endpoint.port).is_some())
+}
+
+/// The parts of a request in which the endpoint's credentials are sent.
+fn token_places<'a>(snapshot: &'a Snapshot, endpoint: &'a ProxyTarget) -> Vec<&'a Auth> {
+    let variables = bound_to(snapshot, endpoint).flat_map(Credential::variables);
+    variables.map(|variable| &variable.auth).collect()
 }
 
 /// A container registry exchanges the placeholder for a token of its own, which the client then sends.

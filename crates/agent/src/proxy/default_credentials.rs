@@ -6,18 +6,22 @@
 
 use std::sync::atomic::Ordering;
 
-use evermint_client::Snapshot;
 use evermint_client::placeholder::{as_default, default_variable};
+use evermint_client::{Credential, Snapshot};
 use evermint_environment::vertex::{self, google_tokens};
 use http::header::{AUTHORIZATION, UPGRADE, USER_AGENT};
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method};
 
-use crate::metadata::google_scopes::{STORAGE_HOST, for_host};
+use crate::metadata::google_scopes::{CLOUD_PLATFORM, STORAGE_HOST, for_host};
 use crate::metadata::placeholders::placeholder;
 use crate::proxy::target::ProxyTarget;
 use crate::state::AgentState;
 use crate::telemetry::call_record::CallRecord;
+
+/// Google's libraries send this variable in this header with all default credentials.
+const QUOTA_VARIABLE: &str = "GOOGLE_CLOUD_QUOTA_PROJECT";
+const QUOTA_HEADER: &str = "x-goog-user-project";
 
 /// Whether the agent has to intercept a host without a credential in order to remove the placeholder.
 pub(super) fn are_removed_at(state: &AgentState, endpoint: &ProxyTarget) -> bool {
@@ -56,8 +60,11 @@ pub(super) fn choose_provider(
 
     let snapshot = state.client.snapshot();
     let own = snapshot.credential(key);
-    let is_bound = own.is_some_and(|own| own.endpoint(&endpoint.host, endpoint.port).is_some());
-    if is_bound || !is_current(&snapshot, key, token) {
+    if let Some(own) = own.filter(|own| own.endpoint(&endpoint.host, endpoint.port).is_some()) {
+        remove_foreign_quota_project(&snapshot, own, headers, record);
+        return;
+    }
+    if !is_current(&snapshot, key, token) {
         return;
     }
 
@@ -67,13 +74,48 @@ pub(super) fn choose_provider(
         let value = placeholder(&snapshot, other).map(|text| format!("Bearer {text}"));
         if let Some(Ok(value)) = value.map(HeaderValue::try_from) {
             headers.insert(AUTHORIZATION, value);
+            remove_foreign_quota_project(&snapshot, other, headers, record);
         }
     } else if is_read && are_removed_at(state, endpoint) {
         headers.remove(AUTHORIZATION);
         // Only an account can charge a project.
-        headers.remove("x-goog-user-project");
+        headers.remove(QUOTA_HEADER);
         record.decide(|| "sent anonymously, because no provider is for this host".to_owned());
     }
+}
+
+/// Removes the quota project of another provider than that of `token`. Google refuses an account that
+/// lacks the permission `serviceusage.services.use` there.
+fn remove_foreign_quota_project(
+    snapshot: &Snapshot,
+    token: Credential<'_>,
+    headers: &mut HeaderMap,
+    record: &mut CallRecord,
+) {
+    let Some(quota) = snapshot.plain().iter().find(|v| v.key == QUOTA_VARIABLE) else {
+        return;
+    };
+    let is_sent = headers
+        .get(QUOTA_HEADER)
+        .is_some_and(|sent| *sent == *quota.value);
+
+    // If two providers have the setting, only the first one gets the variable.
+    let mut problems = snapshot.problems().iter();
+    let has_setting = quota.provider == token.provider()
+        || problems.any(|p| p.provider == token.provider() && p.key == QUOTA_VARIABLE);
+
+    if is_sent && !has_setting && !may_be_gcloud_login(token) {
+        headers.remove(QUOTA_HEADER);
+        record.decide(|| format!("without the quota project of provider {}", quota.provider));
+    }
+}
+
+/// Many APIs refuse a person's login with gcloud unless the call names some quota project. The
+/// scopes of such a token are unknown, or include `openid`.
+fn may_be_gcloud_login(token: Credential<'_>) -> bool {
+    let scopes = token.scopes();
+    let has_cloud_scope = scopes.iter().any(|scope| scope == CLOUD_PLATFORM);
+    scopes.is_empty() || (has_cloud_scope && scopes.iter().any(|scope| scope == "openid"))
 }
 
 pub(super) fn bearer(headers: &HeaderMap) -> Option<&str> {

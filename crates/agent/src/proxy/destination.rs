@@ -157,6 +157,11 @@ impl Destinations {
         })
     }
 
+    /// Whether programs may reach only some of the hosts without a credential, or none.
+    pub(crate) fn has_allowed_hosts(&self) -> bool {
+        self.unbound.is_some()
+    }
+
     /// Whether the list of allowed hosts has the endpoint, or there is no such list.
     fn is_listed(&self, endpoint: &ProxyTarget) -> bool {
         self.unbound

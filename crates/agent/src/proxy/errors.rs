@@ -98,10 +98,15 @@ fn is_from_google_library(headers: &HeaderMap) -> bool {
         .any(|(name, _version)| LIBRARIES.contains(&name))
 }
 
+/// Adds `message` and the fields of a required login, which programs read at the top level of a body.
+pub(super) fn add_general_members(error_response: &ErrorResponse, body: &mut Value) {
+    body["message"] = error_response.message.as_str().into();
+    error_response.describe(body);
+}
+
 /// `body` has only the member `error`.
 fn refuse_with_body(error_response: &ErrorResponse, mut body: Value) -> Response<Body> {
-    body["message"] = error_response.message.as_str().into();
-    error_response.describe(&mut body);
+    add_general_members(error_response, &mut body);
     let mut response = json_response(error_response.status, &body);
     error_response.mark(response.headers_mut());
     if let Some(pause) = error_response.retry_after {
@@ -134,8 +139,7 @@ pub(crate) fn refuse_with_phrase(error_response: &ErrorResponse) -> Response<Bod
 /// the message of a JSON-RPC error, and hide that of any other body.
 pub(super) fn refuse_mcp(error_response: &ErrorResponse) -> Response<Body> {
     let mut body = json_rpc_error(error_response, &Value::Null);
-    body["message"] = error_response.message.as_str().into();
-    error_response.describe(&mut body);
+    add_general_members(error_response, &mut body);
 
     let mut response = json_response(error_response.status, &body);
     error_response.mark(response.headers_mut());
@@ -144,8 +148,9 @@ pub(super) fn refuse_mcp(error_response: &ErrorResponse) -> Response<Body> {
 
 /// The reply to the request with this id. It has no other members, because some clients refuse them.
 pub(super) fn json_rpc_error(error_response: &ErrorResponse, id: &Value) -> Value {
-    /// The first code that JSON-RPC leaves to servers.
-    const SERVER_ERROR: i32 = -32000;
+    /// An application's code, outside of the range that JSON-RPC and MCP reserve. MCP's SDKs use the
+    /// first codes of that range for their own errors, such as -32000 for a closed connection.
+    const AGENT_ERROR: i32 = -31000;
 
     let (reason, message) = (error_response.reason, &error_response.message);
     let mut data = json!({"reason": reason});
@@ -158,7 +163,7 @@ pub(super) fn json_rpc_error(error_response: &ErrorResponse, id: &Value) -> Valu
         text = format!("{text}; connect the account at {link}");
     }
 
-    let error = json!({"code": SERVER_ERROR, "message": text, "data": data});
+    let error = json!({"code": AGENT_ERROR, "message": text, "data": data});
     json!({"jsonrpc": "2.0", "id": id, "error": error})
 }
 

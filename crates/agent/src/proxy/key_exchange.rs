@@ -7,6 +7,7 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use evermint_client::placeholder::as_default;
 use evermint_environment::watsonx::{IAM_HOST, TOKEN};
 use http::{Method, Response, StatusCode};
 use percent_encoding::percent_decode;
@@ -53,7 +54,9 @@ pub(super) fn respond(
 
     let mut fields = form.split(|byte| *byte == b'&');
     let key = fields.find_map(|field| field.strip_prefix(b"apikey="))?;
-    if !percent_decode(key).eq(placeholder.bytes()) {
+    // A running program may have the placeholder with another release's text in front of it.
+    let key = percent_decode(key).decode_utf8().ok()?;
+    if as_default(&key)? != as_default(&placeholder)? {
         return None;
     }
 

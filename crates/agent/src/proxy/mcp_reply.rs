@@ -3,15 +3,17 @@
 //!
 //! Clients treat an HTTP error as the end of their session, or keep waiting for the id. So the status
 //! is 200, except where a client has to fall back to another revision. A notification has no reply, and
-//! gets the HTTP error.
+//! gets the HTTP error. So does a script or a probe whose server is down, because it has no session to
+//! lose, and looks at the status.
 
+use http::header::USER_AGENT;
 use http::request::Parts;
 use http::{Method, Response, StatusCode};
 use serde_json::{Value, json};
 
 use crate::access::mcp::{self, DEFAULT_VERSION, VERSION_HEADER};
 use crate::error_response::{ErrorResponse, json_response, text};
-use crate::proxy::errors::json_rpc_error;
+use crate::proxy::errors::{add_general_members, json_rpc_error};
 use crate::proxy::program_body::ProgramBody;
 use crate::proxy::target::ProxyTarget;
 use crate::state::AgentState;
@@ -21,6 +23,49 @@ use crate::upstream::body::Body;
 const UNSUPPORTED_PROTOCOL_VERSION: i32 = -32022;
 /// The request with which a client finds out whether it has to use `initialize` instead.
 const DISCOVER: &str = "server/discover";
+
+/// How the `User-Agent` begins for HTTP clients that scripts use, and no SDK of MCP does.
+const SCRIPT_CLIENTS: [&str; 4] = ["curl/", "Wget/", "python-requests/", "Python-urllib/"];
+
+/// Who has sent a request, as far as the request shows.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Sender {
+    /// A program that writes its own JSON-RPC.
+    Script,
+    /// A client that may be an SDK, and has no session yet.
+    NewClient,
+    /// A client that may be an SDK with a session to lose.
+    Session,
+}
+
+impl Sender {
+    fn from_request(head: &Parts, content: &Value) -> Self {
+        if SCRIPT_CLIENTS.iter().any(|name| has_user_agent(head, name)) {
+            return Self::Script;
+        }
+        // At an HTTP error, version 1 of the SDK for Python cancels the task that has opened the
+        // client, and with it the sessions at other servers.
+        if content["method"] == "initialize" && !has_user_agent(head, "python-httpx/") {
+            return Self::NewClient;
+        }
+
+        // An SDK sends one of these headers with each request after `initialize`, unless its revision
+        // is 2025-03-26 and its server has no sessions.
+        let has_header = [VERSION_HEADER, "mcp-session-id"]
+            .iter()
+            .any(|name| head.headers.contains_key(*name));
+        if has_header || content["method"] != "ping" {
+            Self::Session
+        } else {
+            Self::Script
+        }
+    }
+}
+
+fn has_user_agent(head: &Parts, start: &str) -> bool {
+    let client = head.headers.get(USER_AGENT);
+    client.is_some_and(|client| client.as_bytes().starts_with(start.as_bytes()))
+}
 
 /// Whether a request may have MCP messages. Those of the HTTP+SSE transport have no header of MCP.
 pub(super) fn has_messages(state: &AgentState, endpoint: &ProxyTarget, head: &Parts) -> bool {
@@ -41,14 +86,31 @@ pub(super) async fn respond(
         return None;
     }
     let content = body.into_whole(state.limits.body_max).await?;
-    let (status, reply) = reply(head, &serde_json::from_slice(&content).ok()?, error)?;
+    let content = serde_json::from_slice(&content).ok()?;
+    let (mut status, mut reply) = reply(head, &content, error)?;
 
     let mut response = match state.event_streams.find(endpoint, &head.uri) {
         Some(stream) => {
             stream.send(&reply).await?;
             text(StatusCode::ACCEPTED, "")
         }
-        None => json_response(status, &reply),
+        None => {
+            let sender = Sender::from_request(head, &content);
+            let is_server_down = matches!(
+                error.status,
+                StatusCode::BAD_GATEWAY | StatusCode::GATEWAY_TIMEOUT
+            );
+            if is_server_down && sender != Sender::Session {
+                status = error.status;
+            }
+
+            // The SDK for TypeScript refuses a reply with further members. Those for Python do not.
+            let takes_members = sender == Sender::Script || has_user_agent(head, "python-httpx");
+            if takes_members && reply.is_object() {
+                add_general_members(error, &mut reply);
+            }
+            json_response(status, &reply)
+        }
     };
     error.mark(response.headers_mut());
     Some(response)

@@ -10,21 +10,62 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::header::{CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE};
-use http::{Method, Response, StatusCode, Uri};
+use evermint_client::Credential;
+use http::header::{ACCEPT, ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE};
+use http::request::Parts;
+use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, Uri};
 use http_body::{Body as HttpBody, Frame};
 use http_body_util::BodyExt as _;
 use serde_json::Value;
 use tokio::sync::mpsc;
 
+use crate::access;
 use crate::proxy::target::ProxyTarget;
+use crate::state::AgentState;
 use crate::upstream::body::{Body, BoxError};
+
+const EVENT_STREAM: &str = "text/event-stream";
 
 /// How far into a stream the event `endpoint` may be, and the longest line that is kept, in bytes.
 const SEARCHED_MAX: usize = 8 << 10;
 /// How many replies may wait for one stream, and how long a further one waits for room.
 const WAITING_MAX: usize = 16;
 const SEND_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Whether a request opens the event stream of what is known to be an MCP server. The agent cannot add
+/// replies to a compressed stream, but leaves the compression of other streams alone.
+pub(super) fn is_expected(state: &AgentState, endpoint: &ProxyTarget, head: &Parts) -> bool {
+    let accept = head.headers.get(ACCEPT).and_then(|v| v.to_str().ok());
+    if head.method != Method::GET || !accept.is_some_and(|types| types.contains(EVENT_STREAM)) {
+        return false;
+    }
+
+    let has_usual_path = head.uri.path().split('/').any(|segment| segment == "sse");
+    let is_for_mcp = |credential: Credential<'_>| {
+        let policy = credential.access();
+        has_usual_path
+            || credential.key().split('_').any(|word| word == "MCP")
+            || policy.is_some_and(|policy| access::checks_mcp(policy, &head.uri))
+    };
+    let snapshot = state.client.snapshot();
+    let mut credentials = snapshot.credentials();
+    credentials.any(|c| c.endpoint(&endpoint.host, endpoint.port).is_some() && is_for_mcp(c))
+}
+
+/// Asks the server for a stream without compression.
+pub(super) fn refuse_compression(headers: &mut HeaderMap) {
+    if let Some(encodings) = headers.get_mut(ACCEPT_ENCODING) {
+        *encodings = HeaderValue::from_static("identity");
+    }
+}
+
+/// Whether a response is an event stream that stays open.
+pub(super) fn is_open_stream(response: &Response<Body>) -> bool {
+    let media = response.headers().get(CONTENT_TYPE);
+    response.status() == StatusCode::OK
+        && media.is_some_and(|media| media.as_bytes().starts_with(EVENT_STREAM.as_bytes()))
+        && !response.headers().contains_key(CONTENT_LENGTH)
+}
 
 /// The open streams of one sandbox.
 #[derive(Clone, Default)]
@@ -61,15 +102,9 @@ impl EventStreams {
         method: &Method,
         response: Response<Body>,
     ) -> Response<Body> {
-        if method != Method::GET || response.status() != StatusCode::OK {
-            return response;
-        }
-        let headers = response.headers();
-        let media = headers.get(CONTENT_TYPE);
-        let is_open_stream = media.is_some_and(|m| m.as_bytes().starts_with(b"text/event-stream"))
-            && !headers.contains_key(CONTENT_ENCODING)
-            && !headers.contains_key(CONTENT_LENGTH);
-        if !is_open_stream {
+        let encoding = response.headers().get(CONTENT_ENCODING);
+        let is_compressed = encoding.is_some_and(|encoding| encoding != "identity");
+        if method != Method::GET || is_compressed || !is_open_stream(&response) {
             return response;
         }
 

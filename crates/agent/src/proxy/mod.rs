@@ -25,12 +25,14 @@ mod dummy_key;
 mod errors;
 mod github;
 pub(crate) mod github_owners;
+mod gunzip;
 pub(crate) mod hints;
 mod key_exchange;
 mod key_headers;
 mod mcp_reply;
 pub(crate) mod mcp_stream;
 mod metadata;
+mod named_server;
 mod outgoing;
 pub(crate) mod placeholder;
 mod program_body;
@@ -427,7 +429,10 @@ async fn forward(
     .await;
 
     match forwarded {
-        Ok(response) => {
+        Ok(mut response) => {
+            if mcp_stream::is_expected(state, endpoint, &head) {
+                response = gunzip::event_stream(response);
+            }
             record.end_with(state.event_streams.watch(endpoint, &head.method, response))
         }
         Err(error) => Box::pin(fail(state, endpoint, &head, body, &error, record)).await,
@@ -516,6 +521,9 @@ async fn exchange(
     let mut exchange = Exchange::begin(state, head, record, None);
     let mut outgoing = outgoing_head(endpoint, scheme, head)?;
     choose_provider(state, endpoint, head, &mut outgoing, exchange.record()).await;
+    if mcp_stream::is_expected(state, endpoint, head) {
+        mcp_stream::refuse_compression(outgoing.headers_mut());
+    }
 
     let wanted = wanted_body(state, endpoint, head);
     let reading = OriginalRequest::read(state, endpoint, outgoing, body, wanted);
@@ -558,6 +566,10 @@ async fn exchange(
         let resolved = original.resolve(&snapshot, endpoint)?;
         if resolved.any {
             state.metrics.resolved.inc();
+        }
+
+        if resolved.tokens.is_empty() {
+            named_server::check(state, &snapshot, endpoint, &resolved.request)?;
         }
 
         if resolved.tokens.is_empty() && confinement::applies(state, endpoint) {

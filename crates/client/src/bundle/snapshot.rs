@@ -155,6 +155,11 @@ impl Snapshot {
         (!user.is_empty()).then_some(user)
     }
 
+    /// Whether the sandbox has a list of allowed hosts.
+    pub fn has_allowed_hosts(&self) -> bool {
+        self.allowed_hosts.is_some()
+    }
+
     /// Whether the sandbox's list of allowed hosts, if it has one, contains this endpoint. `host`
     /// is in lower case. The list does not apply to the endpoints of credentials and routes.
     pub fn allows_host(&self, host: &str, port: u16) -> bool {
@@ -555,8 +560,8 @@ impl<'a> Credential<'a> {
         &self.content.key
     }
 
-    /// The scopes with which its tokens are requested; empty for a static value, and from older
-    /// replicas.
+    /// The scopes with which its tokens are requested, or else those of its login; empty for a static
+    /// value, and from older replicas.
     pub fn scopes(self) -> &'a [String] {
         &self.content.scopes
     }

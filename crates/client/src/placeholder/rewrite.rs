@@ -21,6 +21,10 @@ const VALUE: &AsciiSet = &unescaped(NON_ALPHANUMERIC, b"-._~");
 /// ([RFC 3986 §3.3](https://www.rfc-editor.org/rfc/rfc3986#section-3.3)).
 const SEGMENT: &AsciiSet = &unescaped(VALUE, b"!$&'()*+,;=:@");
 
+/// What Cosmos DB takes in front of a token from Microsoft Entra. Some of its SDKs percent-encode the
+/// whole value.
+const COSMOS_LEAD: &str = "type=aad&ver=1.0&sig=";
+
 /// Removes characters from a set.
 const fn unescaped(set: &AsciiSet, characters: &[u8]) -> AsciiSet {
     match characters {
@@ -84,8 +88,8 @@ impl Resolver<'_> {
     }
 
     /// Replaces the placeholder in the value of the header `name`: the whole value, the part after
-    /// one word (as in `Bearer …` and `Token token=…`), or inside `Basic` credentials. `None` if
-    /// there is none.
+    /// one word (as in `Bearer …` and `Token token=…`), inside `Basic` credentials, or in the form
+    /// of Cosmos DB. `None` if there is none.
     ///
     /// # Errors
     /// [`ResolveError`]: the request must not be sent on.
@@ -102,6 +106,10 @@ impl Resolver<'_> {
         }
         if !has_marker(value) {
             return Ok(None);
+        }
+
+        if let Some(value) = self.cosmos(name, trimmed)? {
+            return refuse_leftover_placeholders(value).map(Some);
         }
 
         // Keep a parameter name in front of the placeholder, as in `Token token=…`.
@@ -208,6 +216,24 @@ impl Resolver<'_> {
             out.extend(percent_encode(resolved.bytes(), VALUE).flat_map(str::bytes));
         }
         Ok(())
+    }
+
+    /// Replaces the placeholder after [`COSMOS_LEAD`]; `None` if the value has another form.
+    fn cosmos(&self, name: &str, value: &[u8]) -> Result<Option<Vec<u8>>, ResolveError> {
+        let lead = COSMOS_LEAD.as_bytes();
+        let decoded = Cow::from(percent_decode(value));
+        let Some(placeholder) = decoded.strip_prefix(lead) else {
+            return Ok(None);
+        };
+        let resolved = self.whole(placeholder, RequestPart::Header(name))?;
+        let plain = [lead, resolved.ok_or(ResolveError::Misplaced)?.bytes()].concat();
+
+        if value.starts_with(lead) {
+            return Ok(Some(plain));
+        }
+        Ok(Some(
+            percent_encode(&plain, VALUE).flat_map(str::bytes).collect(),
+        ))
     }
 
     /// Replaces placeholders in `Basic` credentials; `None` if there are none.

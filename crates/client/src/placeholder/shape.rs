@@ -32,9 +32,9 @@ const JWT_VARIABLES: [&str; 1] = ["WATSONX_TOKEN"];
 /// of its value.
 pub(super) fn lead(key: &str, value: &[u8], rest: &str) -> Option<String> {
     if JWT_VARIABLES.contains(&key) || is_jwt(value) {
-        // `rest` is the signature, which libraries decode. No text in base64url has a length of
-        // 4n + 1.
-        let padding = if rest.len() % 4 == 1 { "x" } else { "" };
+        // `rest` is the signature, which libraries decode. Unless its length is a multiple of four,
+        // it may end with stray bits, which strict decoders refuse (RFC 4648 §3.5).
+        let padding = "x".repeat(rest.len().next_multiple_of(4) - rest.len());
         return Some(format!("{JWT}{padding}"));
     }
     let mut prefixes = PREFIXES.into_iter();
@@ -44,9 +44,14 @@ pub(super) fn lead(key: &str, value: &[u8], rest: &str) -> Option<String> {
 
 /// The length of the [`lead`] with which `text` ends.
 pub(super) fn lead_at_end(text: &[u8]) -> Option<usize> {
-    let unpadded = text.strip_suffix(b"x").unwrap_or(text);
-    if unpadded.ends_with(JWT.as_bytes()) {
-        return Some(JWT.len() + text.len() - unpadded.len());
+    let padding = text
+        .iter()
+        .rev()
+        .take(3)
+        .take_while(|b| **b == b'x')
+        .count();
+    if text[..text.len() - padding].ends_with(JWT.as_bytes()) {
+        return Some(JWT.len() + padding);
     }
     let mut prefixes = PREFIXES.into_iter().chain([DEFAULT]);
     let prefix = prefixes.find(|prefix| text.ends_with(prefix.as_bytes()));

@@ -271,6 +271,28 @@ fn a_value_can_be_a_parameter_of_a_header() {
     assert_eq!(header(&all, &value), ok("Token token=k"));
 }
 
+/// <https://learn.microsoft.com/rest/api/cosmos-db/access-control-on-cosmosdb-resources>
+#[test]
+fn a_value_can_be_the_signature_of_cosmos_db() {
+    let all = first(&[fixed("KEY", "k+1", 1)]);
+    let (plain, encoded) = ("type=aad&ver=1.0&sig=", "type%3Daad%26ver%3D1.0%26sig%3D");
+    let key = format!("{PREFIX}v7_KEY");
+    let escaped = key.replace(':', "%3A");
+
+    for (value, expected) in [
+        (format!("{plain}{key}"), Ok(format!("{plain}k+1"))),
+        (format!("{encoded}{key}"), Ok(format!("{encoded}k%2B1"))),
+        (format!("{encoded}{escaped}"), Ok(format!("{encoded}k%2B1"))),
+        (format!("{plain}{key}&more=1"), Err(ResolveError::Misplaced)),
+        (
+            format!("type=aad&other={key}"),
+            Err(ResolveError::Misplaced),
+        ),
+    ] {
+        assert_eq!(header(&all, &value), expected, "{value}");
+    }
+}
+
 #[test]
 fn an_expired_value_resolves_no_longer_and_neither_does_any_without_a_time() {
     let all = first(&[fixed("KEY", "k", 1), minted("TOKEN", "t", HANDLE)]);
@@ -471,7 +493,15 @@ fn a_placeholder_has_the_shape_of_its_token_and_resolves_like_the_plain_form() {
         assert!(matches!(sent, Err(ResolveError::WrongEndpoint { .. })));
         if start == "eyJ" {
             let parts: Vec<_> = placeholder.split('.').collect();
-            assert!(parts.len() == 3 && parts[2].len() % 4 != 1, "{placeholder}");
+            assert!(parts.len() == 3 && parts[2].len() % 4 == 0, "{placeholder}");
+
+            // A running program may have the placeholder of a release that has padded less.
+            for padding in ["", "x"] {
+                let rest = parts[2].trim_start_matches('x');
+                let earlier = format!("{}.{}.{padding}{rest}", parts[0], parts[1]);
+                let login = header(&all, &basic(&format!("user:{earlier}")));
+                assert_eq!(login, Ok(basic(&format!("user:{value}"))));
+            }
             assert!(!placeholder.contains(jwt.split('.').nth(1).unwrap()));
         }
     }

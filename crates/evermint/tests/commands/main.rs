@@ -37,6 +37,7 @@ mod openshell;
 mod operations;
 mod output;
 mod output_files;
+mod own_tokens;
 mod pasted_keys;
 mod proxies;
 mod refresh;

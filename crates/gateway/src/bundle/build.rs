@@ -15,6 +15,7 @@ use evermint_core::environment::{Environment, Problem, SecretPart, environment};
 use evermint_core::id::{CredentialId, CredentialKey, Position};
 use evermint_core::network::IpNetwork;
 use evermint_core::profile::catalog::Catalog;
+use evermint_core::profile::login::setting;
 use evermint_core::profile::route::Upstream;
 use evermint_core::provider::Provider;
 use evermint_core::strategy::Strategy;
@@ -250,6 +251,7 @@ pub(crate) fn build(
     // Likewise, earlier releases do not have this list in their revision.
     let defaults = environment.plain.iter().filter(|plain| plain.is_default);
     bundle.default_variables = defaults.map(|plain| plain.key.clone()).collect();
+    add_granted_scopes(&mut bundle, &environment);
     // Without a data key, no agent gets this bundle, because its secret cannot be checked.
     bundle.report_key = report_key::derive(keyring, &inputs.sandbox).unwrap_or_default();
 
@@ -266,6 +268,28 @@ pub(crate) fn build(
     };
     wipe(bundle, opened);
     encoded
+}
+
+/// Gives the scopes of its grant to each credential whose mints request none, as after a login. They
+/// are no part of the revision, which has to be the same in every release.
+fn add_granted_scopes(bundle: &mut v1::Bundle, environment: &Environment) {
+    for (encoded, part) in bundle.credentials.iter_mut().zip(&environment.secrets) {
+        let Some(refresh) = &part.credential.refresh else {
+            continue;
+        };
+        if !encoded.scopes.is_empty() || !refresh.config.strategy.has_long_lived_grant() {
+            continue;
+        }
+
+        // An issuer that names no scopes has granted those of the login (RFC 6749 §5.1).
+        let of_login = part
+            .provider
+            .config
+            .get(setting::SCOPES)
+            .map(String::as_str);
+        let granted = refresh.granted_scopes().or(of_login).unwrap_or_default();
+        encoded.scopes = granted.split_whitespace().map(str::to_owned).collect();
+    }
 }
 
 /// Decrypts each credential that may be served, once. Adds decryption errors to `failures`.

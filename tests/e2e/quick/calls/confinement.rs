@@ -2,12 +2,12 @@
 //! another account.
 
 use evermint_agent::{Config, Unbound};
-
+use evermint_mocks::bundle;
 use http::{Request, Response};
 use hyper::body::Incoming;
 
 use super::rules::{restrict, rules};
-use super::wire::{Body, Link, World, full, live, response, text};
+use super::wire::{Body, Link, World, full, live, minted, response, text};
 
 const FOREIGN: &str = "somebody-elses-key";
 
@@ -117,4 +117,33 @@ async fn the_allowed_hosts_of_a_sandbox_confine_it_too() {
     world.serve(bundle).await;
     let found = send(&world, Link::Http1, "POST /files", Some("authorization")).await;
     assert_eq!(found, (200, false));
+}
+
+#[tokio::test]
+async fn a_tool_that_the_agent_has_led_to_a_server_sends_no_token_of_its_own_there() {
+    let allowing = Config {
+        allow_hosts: vec!["localhost".to_owned()],
+        ..Config::default()
+    };
+    for (config, is_guarded) in [(Config::default(), true), (allowing, false)] {
+        let world = World::start(config, api).await;
+        let sentry = minted("sentry", "SENTRY_AUTH_TOKEN", 2, world.api.port());
+        world.serve(bundle(2, Vec::new(), vec![sentry])).await;
+
+        // This agent has not started its program, so only the tool itself counts.
+        for (client, is_refused) in [("sentry-cli/3.0.0", is_guarded), ("curl/8.5.0", false)] {
+            let request = Request::get("/api/0/")
+                .header("user-agent", client)
+                .header("authorization", format!("Bearer {FOREIGN}"));
+            let answer = world
+                .send(Link::Http1, request.body(full("")).unwrap())
+                .await;
+            assert_eq!(answer.status() == 403, is_refused, "{client}");
+            assert_eq!(
+                text(answer.into_body()).await == "true",
+                !is_refused,
+                "{client}"
+            );
+        }
+    }
 }

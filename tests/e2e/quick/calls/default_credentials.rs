@@ -8,6 +8,7 @@ use reqwest::Proxy;
 use serde_json::Value;
 
 use super::rules::rules;
+use super::wire::{Link, World, full, minted, response, text};
 
 const GOOGLE: &str = "/computeMetadata/v1/instance/service-accounts/default/token";
 const AZURE: &str = "/metadata/identity/oauth2/token?api-version=2018-02-01&resource=";
@@ -424,7 +425,13 @@ async fn ibms_iam_returns_the_placeholder_and_gets_another_key_only_if_its_host_
     };
 
     let placeholder = sandbox.placeholder("WATSONX_TOKEN");
-    assert_eq!(exchange(&placeholder).await, (200, placeholder));
+    // Earlier releases have padded the placeholder differently.
+    let (lead, rest) = placeholder.rsplit_once('.').unwrap();
+    let earlier = format!("{lead}.{}", rest.trim_start_matches('x'));
+    assert_ne!(earlier, placeholder);
+    for key in [&placeholder, &earlier] {
+        assert_eq!(exchange(key).await, (200, placeholder.clone()));
+    }
     let (status, refusal) = exchange("own-key").await;
     assert!(status == 403 && refusal.contains("unbound"), "{refusal}");
 }
@@ -455,5 +462,61 @@ async fn path_rules_apply_to_objects_of_cloud_storage_with_a_slash_in_their_name
         let request = sandbox.client.delete(url).bearer_auth(&placeholder);
         let body = request.send().await.unwrap().text().await.unwrap();
         assert!(body.contains(refusal), "{path}: {body}");
+    }
+}
+
+#[tokio::test]
+async fn a_providers_quota_project_is_not_sent_with_the_token_of_another() {
+    const HEADER: &str = "x-goog-user-project";
+    const VARIABLE: &str = "GOOGLE_CLOUD_QUOTA_PROJECT";
+    let world = World::start(Config::default(), |request| {
+        let project = request.headers().get(HEADER).cloned();
+        let project = project.map(|value| value.as_bytes().to_vec());
+        async { response(200, &[], full(project.unwrap_or_default())) }
+    })
+    .await;
+
+    let account = format!("{SCOPES}/cloud-platform");
+    let (login, drive) = (
+        format!("openid {account}"),
+        format!("openid {SCOPES}/drive"),
+    );
+    for (generation, (key, scopes, has_setting, sent, received)) in (2..).zip([
+        ("VERTEX_AI_TOKEN", &account, false, "models", ""),
+        ("GOOGLE_OAUTH_ACCESS_TOKEN", &account, false, "models", ""),
+        ("GOOGLE_OAUTH_ACCESS_TOKEN", &drive, false, "models", ""),
+        ("VERTEX_AI_TOKEN", &account, false, "chosen", "chosen"),
+        ("VERTEX_AI_TOKEN", &account, true, "models", "models"),
+        ("VERTEX_AI_TOKEN", &login, false, "models", "models"),
+    ]) {
+        let mut cloud = cloud();
+        let local = minted("cloud", "GOOGLE_OAUTH_ACCESS_TOKEN", 1, world.api.port());
+        cloud.endpoints.extend(local.endpoints);
+        cloud.scopes = scopes.split(' ').map(str::to_owned).collect();
+        cloud.access = None;
+
+        let mut bundle = bundle(generation, Vec::new(), vec![vertex(), cloud]);
+        bundle.plain.push(v1::PlainVariable {
+            provider: "vertex".to_owned(),
+            key: VARIABLE.to_owned(),
+            value: "models".to_owned(),
+        });
+        if has_setting {
+            bundle.problems.push(v1::Problem {
+                provider: "cloud".to_owned(),
+                key: VARIABLE.to_owned(),
+                cause: "provider vertex already contains it".to_owned(),
+            });
+        }
+        world.serve(bundle).await;
+
+        let token = marked(&world.running.client.snapshot().lasting_environment()[key]);
+        let request = http::Request::get("/b")
+            .header("authorization", format!("Bearer {token}"))
+            .header(HEADER, sent);
+        let answer = world
+            .send(Link::Http1, request.body(full("")).unwrap())
+            .await;
+        assert_eq!(text(answer.into_body()).await, received, "{generation}");
     }
 }

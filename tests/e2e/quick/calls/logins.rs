@@ -139,7 +139,7 @@ async fn an_mcp_client_gets_the_link_in_a_json_rpc_error() {
     let body: Value = serde_json::from_str(&answer.text().await.unwrap()).unwrap();
     assert_eq!(
         (&body["jsonrpc"], &body["error"]["code"]),
-        (&json!("2.0"), &json!(-32000))
+        (&json!("2.0"), &json!(-31000))
     );
     assert!(
         body["error"]["message"].as_str().unwrap().contains(CONNECT),
@@ -203,4 +203,31 @@ async fn the_call_that_reveals_a_revoked_grant_says_where_to_log_in() {
     };
     let (answer, ()) = tokio::join!(world.proxied().send(), ends);
     assert_eq!(login_of(&answer.unwrap()), fields("ended"));
+}
+
+#[tokio::test]
+async fn the_link_is_also_at_the_top_level_unless_the_mcp_client_may_refuse_that() {
+    let world = World::start(Grant::Lacking("missing")).await;
+    let call =
+        json!({"jsonrpc": "2.0", "id": 7, "method": "tools/call", "params": {"name": "read"}});
+
+    for (client, top_level) in [
+        ("curl/8.5.0", json!(CONNECT)),
+        ("python-httpx/0.28.1", json!(CONNECT)),
+        ("node", Value::Null),
+    ] {
+        let (sender, request) = world.proxied().build_split();
+        let mut request = request.unwrap();
+        *request.method_mut() = reqwest::Method::POST;
+        let request = RequestBuilder::from_parts(sender, request)
+            .header("user-agent", client)
+            .header("mcp-protocol-version", "2025-06-18")
+            .body(call.to_string());
+        let answer = request.send().await.unwrap();
+
+        assert_eq!(answer.status(), 200);
+        let body: Value = answer.text().await.unwrap().parse().unwrap();
+        assert_eq!(body["error"]["data"]["connect_url"], CONNECT, "{client}");
+        assert_eq!(body["connect_url"], top_level, "{client}");
+    }
 }

@@ -1,11 +1,14 @@
 //! The agent's replies to MCP requests that it refuses or cannot deliver. The suite `agents` tests them
 //! with real clients.
 
+use std::io::Write as _;
+
 use bytes::Bytes;
 use evermint_agent::Config;
 use evermint_mocks::within;
 use evermint_proto::v1;
 use evermint_proto::v1::report_token_response::Outcome;
+use flate2::write::GzEncoder;
 use http::{Method, Request, Response};
 use http_body::Frame;
 use http_body_util::BodyExt as _;
@@ -72,6 +75,9 @@ async fn a_refused_request_gets_a_reply_with_its_id_and_is_recorded_as_refused()
         assert_eq!((status, &*reason, &reply["id"]), (200, "rule-refused", &id));
         let members = Vec::from_iter(reply.as_object().unwrap().keys());
         assert_eq!(members.len(), 3, "{reply}");
+        // JSON-RPC reserves this range, and MCP's SDKs give some of its codes a meaning.
+        let code = reply["error"]["code"].as_i64().unwrap();
+        assert!(!(-32768..=-32000).contains(&code), "{reply}");
 
         let calls = within("a record", batches.recv()).await.unwrap();
         assert_eq!((calls[0].status, &*calls[0].tool), (403, "delete"));
@@ -232,4 +238,90 @@ async fn on_the_older_transport_a_servers_error_ends_a_call_with_a_providers_tok
         assert_eq!(reply["id"], id);
         assert_eq!(reply["error"]["data"]["reason"], "upstream-error");
     }
+}
+
+#[tokio::test]
+async fn a_server_that_is_down_gives_502_except_in_a_clients_session() {
+    let mut world = start(Config::default()).await;
+    // Nothing listens at port 1.
+    world.api.set_port(1);
+    world.serve(world.bundle(3)).await;
+
+    for (client, header, method, status) in [
+        ("curl/8.5.0", "mcp-protocol-version", "tools/list", 502),
+        ("probe", "x-other", "ping", 502),
+        ("node", "x-other", "initialize", 502),
+        ("node", "mcp-protocol-version", "ping", 200),
+        ("python-httpx/0.28.1", "x-other", "initialize", 200),
+        ("python-httpx/0.28.1", "mcp-session-id", "tools/call", 200),
+        ("python-httpx/0.28.1", "x-other", "tools/call", 200),
+    ] {
+        let message = json!({"jsonrpc": "2.0", "id": 7, "method": method});
+        let request = world
+            .request("POST", "/mcp")
+            .header("accept", "application/json, text/event-stream")
+            .header("user-agent", client)
+            .header(header, "2025-06-18")
+            .body(full(message.to_string()));
+        let answer = world.send(Link::Http1, request.unwrap()).await;
+
+        let expected = (status, "upstream-unreachable".to_owned());
+        assert_eq!(status_and_reason(&answer), expected, "{client} {method}");
+        let reply: Value = text(answer.into_body()).await.parse().unwrap();
+        assert_eq!(reply["id"], 7);
+    }
+}
+
+/// Sends the event `endpoint` with gzip and in pieces, whatever the request accepts. The header
+/// `x-accepted` repeats what that is.
+async fn compressing_server(request: Request<Incoming>) -> Response<super::wire::Body> {
+    let mut encoder = GzEncoder::new(Vec::new(), flate2::Compression::default());
+    encoder
+        .write_all(b"event: endpoint\ndata: /messages\n\n")
+        .unwrap();
+    encoder.flush().unwrap();
+    let pieces = encoder.get_ref().chunks(7).map(Bytes::copy_from_slice);
+    let pieces = futures::stream::iter(Vec::from_iter(pieces.map(Frame::data)));
+
+    let headers = [
+        ("content-type", "text/event-stream"),
+        ("content-encoding", "gzip"),
+        (
+            "x-accepted",
+            request.headers()["accept-encoding"].to_str().unwrap(),
+        ),
+    ];
+    let events = futures::StreamExt::chain(pieces, futures::stream::pending());
+    response(200, &headers, frames(events))
+}
+
+#[tokio::test]
+async fn on_the_older_transport_a_reply_reaches_a_compressed_stream() {
+    let world = World::start(Config::default(), compressing_server).await;
+    let open = async |path: &str| {
+        let request = world
+            .request("GET", path)
+            .header("accept", "text/event-stream")
+            .header("accept-encoding", "gzip, zstd");
+        world
+            .send(Link::Http1, request.body(full("")).unwrap())
+            .await
+    };
+
+    let other = open("/events").await;
+    assert_eq!(other.headers()["x-accepted"], "gzip, zstd");
+    assert_eq!(other.headers()["content-encoding"], "gzip");
+    assert_eq!(open("/sse").await.headers()["x-accepted"], "identity");
+
+    restrict(&world, 2, policy()).await;
+    let opened = open("/events").await;
+    assert!(!opened.headers().contains_key("content-encoding"));
+    let mut stream = opened.into_body();
+    read_until(&mut stream, "/messages\n\n").await;
+
+    let call = world.request("POST", "/messages");
+    let call = call.body(full(delete(&json!(5)).to_string())).unwrap();
+    assert_eq!(world.send(Link::Http1, call).await.status(), 202);
+    let event = read_until(&mut stream, "}\n\n").await;
+    assert!(event.contains("rule-refused"), "{event}");
 }

@@ -306,3 +306,24 @@ async fn a_provider_is_named_where_several_fit() {
         );
     }
 }
+
+#[tokio::test]
+async fn of_two_providers_for_one_resource_azure_is_given_the_one_with_its_variables() {
+    let entra = |provider: &str, key: &str| {
+        let mut entra = credential(provider, key, token(key, provider, 1, None));
+        entra.scopes = vec!["https://management.azure.com/.default".to_owned()];
+        entra
+    };
+    for (key, status, given) in [("AZURE_TOKEN", 200, Some("second")), ("B_TOKEN", 400, None)] {
+        let gateway = Gateway::start().await;
+        let credentials = vec![entra("first", "A_TOKEN"), entra("second", key)];
+        gateway.serve(bundle(1, Vec::new(), credentials));
+        let running = Running::start(&gateway, serving(Cloud::Azure, None)).await;
+
+        let variables = environment(&running);
+        let header = [("x-identity-header", variables["IDENTITY_HEADER"].as_str())];
+        let path = "/azure/token?resource=https://management.azure.com";
+        let (found, answer) = get(&running, path, &header).await;
+        assert_eq!((found, answer["access_token"].as_str()), (status, given));
+    }
+}

@@ -30,7 +30,7 @@ HOSTS |= {
 
 @asynccontextmanager
 async def mcp_servers(_):
-    async with services.mcp_server.session_manager.run(), notes.server.session_manager.run():
+    async with services.mcp_server.session_manager.run(), notes.sessions.run(), notes.json_sessions.run():
         yield
 
 

@@ -26,13 +26,19 @@ async def delete_notes() -> str:
 
 # Without sessions, one request is enough to call a tool.
 application = server.streamable_http_app(host="notes.example.com", stateless_http=True)
+sessions = server.session_manager
+# This one sends the head of its response only when the tool is done.
+json_application = server.streamable_http_app(
+    host="notes.example.com", stateless_http=True, json_response=True, streamable_http_path="/json/mcp"
+)
+json_sessions = server.session_manager
 # The older transport, at /sse and /messages/.
 sse_application = server.sse_app(host="notes.example.com")
 
 
 async def with_token(scope, receive, send):
     world.accept_header("mcp", Request(scope))
-    await (application if scope["path"] == "/mcp" else sse_application)(scope, receive, send)
+    await {"/mcp": application, "/json/mcp": json_application}.get(scope["path"], sse_application)(scope, receive, send)
 
 
 HOSTS = {"notes.example.com": [Mount("/", with_token)]}

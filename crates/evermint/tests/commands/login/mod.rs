@@ -5,6 +5,7 @@ mod browser;
 mod connections;
 mod connector;
 mod declared;
+mod default_credentials;
 mod hosted;
 mod mcp;
 mod service;

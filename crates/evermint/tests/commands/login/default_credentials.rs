@@ -1,0 +1,90 @@
+//! A cloud's default credentials choose among providers that logins have made.
+
+use serde_json::json;
+
+use super::service::{Service, tokens};
+use crate::test_env::TestEnv;
+
+const DRIVE: &str = "https://www.googleapis.com/auth/drive.readonly";
+const LOGIN: &str = "--type=generic-oauth2 --config=client_id=app --credential-key=USERS_TOKEN \
+    --authorization-endpoint=URL/authorize --token-url=URL/token";
+
+/// The agent's response to a request at the address in one of its variables.
+fn ask(env: &TestEnv, options: &str, request: &str) -> String {
+    // Nothing listens there, so the agent takes the place of a metadata service on any machine.
+    let cli = env
+        .cli()
+        .with("HOME", env.path())
+        .with("GCE_METADATA_HOST", "127.0.0.1:1")
+        .with("AZURE_POD_IDENTITY_AUTHORITY_HOST", "http://127.0.0.1:1");
+    let script = format!("curl -sS -H 'Metadata-Flavor: Google' -H 'Metadata: true' {request}");
+    let mut line = vec!["agent", "run", "--provider=model", "--provider=p"];
+    line.extend(options.split_whitespace());
+    line.extend(["--", "sh", "-c", &script]);
+
+    let ran = cli.run(line.as_slice()).succeeds();
+    ran.out + &ran.err
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_google_client_gets_the_login_whose_scope_the_user_has_granted() {
+    let service = Service::start(|request| {
+        let granted = json!({"scope": format!("openid {DRIVE}")});
+        (request.path == "/token").then(|| tokens(request, &granted))
+    })
+    .await;
+    let env = TestEnv::start().await;
+    let denied = "https://www.googleapis.com/auth/gmail.readonly";
+    let options =
+        format!("{LOGIN} --config=API_HOST=www.googleapis.com --scope={DRIVE} --scope={denied}");
+    service.log_in(&env, &options).await.unwrap();
+    env.cli()
+        .run("provider create model --type=google-cloud --credential=GOOGLE_OAUTH_ACCESS_TOKEN=made-up")
+        .succeeds();
+
+    for (scope, key) in [
+        (DRIVE, "USERS_TOKEN"),
+        (denied, "GOOGLE_OAUTH_ACCESS_TOKEN"),
+    ] {
+        let path = "computeMetadata/v1/instance/service-accounts/default/token";
+        let answer = ask(
+            &env,
+            "",
+            &format!("http://$GCE_METADATA_HOST/{path}?scopes={scope}"),
+        );
+        assert!(answer.contains(&format!("_{key}\"")), "{scope}: {answer}");
+    }
+    env.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_azure_client_gets_the_login_for_its_resource_and_its_live_token_is_announced() {
+    const SEARCH: &str = "https://search.azure.com";
+    const WARNING: &str = "the live token of provider p;";
+    let (env, service) = (TestEnv::start().await, Service::start(|_| None).await);
+    let options =
+        format!("{LOGIN} --config=API_HOST=a.search.windows.net --scope={SEARCH}/.default");
+    service.log_in(&env, &options).await.unwrap();
+    env.cli()
+        .run("provider create model --type=azure-openai --config=resource=r --credential=AZURE_OPENAI_AD_TOKEN=made-up")
+        .succeeds();
+
+    let url = "$AZURE_POD_IDENTITY_AUTHORITY_HOST/metadata/identity/oauth2/token";
+    let answer = ask(&env, "", &format!("{url}?resource={SEARCH}"));
+    assert!(answer.contains("_USERS_TOKEN\""), "{answer}");
+    assert!(!answer.contains(WARNING), "{answer}");
+
+    let live =
+        format!(r#"-H "X-Identity-Header: $IDENTITY_HEADER" $IDENTITY_ENDPOINT?resource={SEARCH}"#);
+    let answer = ask(&env, "--metadata=azure", &live);
+    assert!(answer.contains(r#""access_token":"at-"#), "{answer}");
+    assert_eq!(answer.matches("the live token of").count(), 1, "{answer}");
+    assert!(answer.contains(WARNING), "{answer}");
+
+    let answer = ask(&env, "--metadata=azure=model", &live);
+    assert!(
+        !answer.contains("access_token") && !answer.contains(WARNING),
+        "{answer}"
+    );
+    env.stop().await;
+}
