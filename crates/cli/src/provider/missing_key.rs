@@ -42,7 +42,9 @@ impl MissingKeys {
     /// Asks a person for the keys, and returns those that were entered.
     pub(super) fn ask(&mut self) -> Result<BTreeMap<String, String>> {
         let mut values = BTreeMap::new();
-        if !is_interactive() {
+        // A line that was typed ahead is no answer, and is left for whoever reads the terminal next.
+        let has_input = rustix::io::ioctl_fionread(std::io::stdin()).is_ok_and(|bytes| bytes > 0);
+        if !is_interactive() || has_input {
             return Ok(values);
         }
 

@@ -123,14 +123,16 @@ async fn gh_is_sent_to_a_companys_server_only_if_the_program_has_no_other() {
     env.stop().await;
 }
 
-/// Runs a command on a new terminal, and types the first argument at its prompt. Prints the screen,
-/// and whether the terminal shows input afterwards.
+/// Runs a command on a new terminal, and types the first argument at its prompt. With `ahead`, it
+/// types a line immediately. Prints the screen, and whether the terminal shows input afterwards.
 const TYPIST_PY: &str = r#"
 import contextlib, os, pty, signal, sys, termios
 pid, terminal = pty.fork()
 if pid == 0:
     os.execvp(sys.argv[2], sys.argv[2:])
 signal.alarm(60)
+if sys.argv[1] == "ahead":
+    os.write(terminal, b"the next command\n")
 screen = b""
 with contextlib.suppress(OSError):
     while text := os.read(terminal, 4096):
@@ -176,6 +178,12 @@ async fn a_person_at_a_terminal_is_asked_for_the_key_and_a_script_there_is_not()
     assert!(
         skipped.contains(PROMPT) && skipped.contains(WARNING),
         "{skipped}"
+    );
+
+    let ahead = screen("ahead", "evermint provider create d --type anthropic");
+    assert!(
+        !ahead.contains(PROMPT) && ahead.contains(WARNING),
+        "{ahead}"
     );
 
     let script = screen(
