@@ -57,6 +57,16 @@ def call(url: str, headers: dict[str, str], body: Any = None) -> dict[str, Any]:
     return {"status": response.status, "headers": dict(response.getheaders()), "body": response.read().decode()}
 
 
+def is_intercepted(host: str) -> bool:
+    """Whether a connection to a host ends at the agent. No other server can be reached."""
+    connection, _ = connect(f"https://{host}/")
+    try:
+        connection.connect()
+    except OSError:
+        return False
+    return True
+
+
 def default_credentials() -> Iterator[tuple[str, dict[str, Any]]]:
     """Asks only where a variable leads to the agent, and so never at a cloud's own address."""
     if host := os.environ.get("GCE_METADATA_HOST"):

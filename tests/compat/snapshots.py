@@ -12,7 +12,6 @@ import argparse
 import fnmatch
 import json
 import re
-import shutil
 import sys
 import tempfile
 import tomllib
@@ -24,11 +23,15 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from harness import HERE, Issuer, Replica, program_under_test, run
+from harness import HERE, ROOT, Issuer, Replica, program_under_test, run
+from own_programs import PROGRAMS
+from user import PYTHON, User
 
 SNAPSHOTS = HERE / "snapshots"
-# The agent's way out. Nothing listens there, so no call leaves the machine.
-CLOSED_PROXY = "http://127.0.0.1:1"
+# The only reasons for a difference, as in CONTRIBUTING.md.
+PERMITTED = {"turns a failure into a success", "closes a leak", "follows a specification"}
+# The changes since these releases are older than that rule, and some of them are a "guess".
+BEFORE_THE_RULE = {"2f5462c", "f2b79f8"}
 TOKEN_URLS = [
     "https://oauth2.googleapis.com/token",
     "https://login.microsoftonline.com/contoso.example/oauth2/v2.0/token",
@@ -148,25 +151,23 @@ class World:
             found[f"{kind.name} rules"] = self._probe(kind, kind.rules)
         return found
 
-    def _probe(self, kind: Kind, options: str) -> set[str]:
-        user = Path(tempfile.mkdtemp(prefix="user-", dir=self.root))
-        for name in ("home", "project", "tmp"):
-            (user / name).mkdir()
-        shutil.copy(HERE / "probe.py", user / "project")
+    def observe_own(self, name: str) -> Snapshot:
+        user = User(self.replica, self.root, name)
+        facts = set()
+        for what, value in PROGRAMS[name](user).items():
+            parts = _form(value) if isinstance(value, dict) else [value]
+            facts |= {_without_chance(f"{what}: {part}") for part in parts}
+        return {f"own {name}": facts}
 
-        variables = {"PATH": "/usr/bin:/bin", "HOME": str(user / "home"), "TMPDIR": str(user / "tmp"), "LC_ALL": "C.UTF-8"}
-        variables |= dict.fromkeys(["HTTP_PROXY", "HTTPS_PROXY"], CLOSED_PROXY)
-        # The agent ignores these variables.
-        options += f" --proxies {CLOSED_PROXY}"
-        agent = f"--gateway http://{self.replica.api} --workspace {kind.name} agent run --provider p {options} --"
-        probe = f"/usr/bin/python3 -I -S -B probe.py {kind.url} {kind.variable}"
-        done = run(self.replica.program, *agent.split(), *probe.split(), env=variables, cwd=user / "project", check=False)
+    def _probe(self, kind: Kind, options: str) -> set[str]:
+        user = User(self.replica, self.root, kind.name)
+        done = user.run_agent(f"--provider p {options}", *PYTHON, "probe.py", kind.url, kind.variable)
         if done.returncode == 2 and "unexpected argument" in done.stderr:
             return {"this release lacks an option"}
         if done.returncode != 0:
             raise RuntimeError(f"{kind.name} {options}: {done.stderr}")
 
-        return {_without_chance(fact.replace(str(user), "USER")) for fact in _facts(json.loads(done.stdout))}
+        return {_without_chance(fact.replace(str(user.directory), "USER")) for fact in _facts(json.loads(done.stdout))}
 
 
 def _facts(found: dict[str, Any]) -> Iterator[str]:
@@ -221,7 +222,8 @@ def observe(program: Path) -> Snapshot:
     with ExitStack() as stack:
         world = World(program, stack)
         with ThreadPoolExecutor(3) as pool:
-            return {setup: facts for found in pool.map(world.observe, KINDS) for setup, facts in found.items()}
+            parts = [*pool.map(world.observe_own, PROGRAMS), *pool.map(world.observe, KINDS)]
+        return {setup: facts for found in parts for setup, facts in found.items()}
 
 
 def write(path: Path, snapshot: Snapshot) -> None:
@@ -232,9 +234,11 @@ def write(path: Path, snapshot: Snapshot) -> None:
     path.write_text("\n".join(f"[{setups}]\n" + "".join(f"{fact}\n" for fact in groups[setups]) for setups in sorted(groups)))
 
 
-def read(path: Path) -> Snapshot:
+def read(release: str) -> Snapshot:
+    """Set-ups that were added after a release are in a second file, which was recorded with that release's program."""
+    files = [SNAPSHOTS / f"{release}.txt", *SNAPSHOTS.glob(f"{release}-*.txt")]
     snapshot = defaultdict(set)
-    for group in path.read_text().split("\n\n"):
+    for group in "\n".join(file.read_text() for file in files).split("\n\n"):
         setups, *facts = group.splitlines()
         for setup in setups.strip("[]").split(", "):
             snapshot[setup].update(facts)
@@ -268,6 +272,19 @@ def problems(release: str, old: Snapshot, new: Snapshot, intended: list[dict[str
     yield from (f"since {release}: no such difference: {entry['reason']}" for entry in intended if entry["reason"] not in used)
 
 
+def faults_of_entry(release: str, entry: dict[str, Any]) -> Iterator[str]:
+    """An entry names which of the permitted changes it is, and a test as `FILE::NAME`."""
+    kind = entry.get("kind")
+    if kind == "guess" and release in BEFORE_THE_RULE:
+        return
+
+    if kind not in PERMITTED:
+        yield f"since {release}: `kind` is none of {sorted(PERMITTED)}: {entry['reason']}"
+    file, _, name = entry.get("test", "").partition("::")
+    if not (name and (ROOT / file).is_file() and re.search(rf"\b(fn|def) {re.escape(name)}\(", (ROOT / file).read_text())):
+        yield f"since {release}: `test` names no test: {entry['reason']}"
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--record", metavar="COMMIT", help="record a release, instead of checking")
@@ -281,17 +298,19 @@ def main() -> None:
         return
 
     if args.against:
-        found = list(problems(args.against, read(SNAPSHOTS / f"{args.against}.txt"), current, []))
+        found = list(problems(args.against, read(args.against), current, []))
     else:
         # Each release is compared with the next one, and the last one with this build.
         intended = tomllib.loads((SNAPSHOTS / "intended.toml").read_text())
         releases = intended["releases"]
-        chain = [*(read(SNAPSHOTS / f"{release}.txt") for release in releases), current]
+        chain = [*(read(release) for release in releases), current]
         found = [
             problem
             for release, old, new in zip(releases, chain, chain[1:], strict=False)
             for problem in problems(release, old, new, intended.get("since", {}).get(release, []))
         ]
+        for release, entries in intended.get("since", {}).items():
+            found += [fault for entry in entries for fault in faults_of_entry(release, entry)]
 
     judged = sum(map(len, current.values()))
     print(*found, f"compared {judged} facts in {len(current)} set-ups: {len(found)} need an explanation", sep="\n")

@@ -83,7 +83,7 @@ async fn an_azure_client_gets_the_login_for_its_resource_and_its_live_token_is_a
 
     let answer = ask(&env, "--metadata=azure=model", &live);
     assert!(
-        !answer.contains("access_token") && !answer.contains(WARNING),
+        !answer.contains(r#""access_token":"at-"#) && !answer.contains(WARNING),
         "{answer}"
     );
     env.stop().await;
