@@ -9,17 +9,19 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use evermint_core::credential::Credential;
 use evermint_core::id::CredentialId;
 use evermint_core::port::{Clock, Minter, Proposer, StateView};
+use evermint_core::priority::Rank;
 use evermint_core::state::State;
 use evermint_core::time::MonoMs;
-use evermint_core::version::Feature;
 use evermint_protocol::journal::JournalEntry;
 use evermint_protocol::owner::{Facts, Identity, Now};
 use evermint_protocol::recovery;
 use evermint_seal::Keyring;
+use tokio::sync::Notify;
 
 use crate::journal::Journal;
 use crate::keyed_mutex::KeyedMutex;
 use crate::offer_pacer::OfferPacer;
+use crate::readers::AnnouncedReaders;
 use crate::responses::Responses;
 
 /// The dependencies and the process-wide state of the actors.
@@ -42,6 +44,10 @@ pub(crate) struct AppState {
     pub(crate) mint_locks: KeyedMutex,
     /// Limits how fast credentials are passed to other replicas while their issuer is unreachable.
     pub(crate) offers: OfferPacer,
+    /// The credentials for which a reader is waiting on some replica.
+    pub(crate) readers: AnnouncedReaders,
+    /// Notified while a change of a connector has not reached all of its connections.
+    pub(crate) has_reschedules: Notify,
     /// This replica and its session, which is new with each start of the process.
     pub(crate) me: Identity,
     /// When the actors started. Every earlier session had ended by then.
@@ -96,10 +102,11 @@ impl AppState {
         facts
     }
 
-    /// Whether the next mint only keeps an unused grant from expiring. Such mints have the lowest
-    /// priority.
-    pub(crate) fn is_keep_alive(&self, credential: &Credential) -> bool {
-        credential.is_keep_alive() && self.view.state().has(Feature::FairQueues)
+    /// The priority of the next mint by the actor of `id`. That mint is for `subject`: the actor's
+    /// own credential, or one that borrows its ticket.
+    pub(crate) fn rank(&self, id: &CredentialId, subject: &Credential) -> Rank {
+        let announced_at = self.readers.announced_at(id);
+        subject.rank(&self.view.state(), announced_at, self.view.now())
     }
 
     /// Whether this process owns the shard according to `state`.

@@ -1,14 +1,14 @@
-//! The queue of overdue keep-alives in one shard.
+//! The overdue mints of one shard that nobody waits for.
 //!
-//! Very many keep-alives can be due at once, for example after an import. Only a few per connector
-//! get an actor at a time, so that this takes little memory.
+//! There can be very many: keep-alives after an import, or the mints of readers who gave up during
+//! an outage. Only a few per connector get an actor at a time, so that this takes little memory.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use evermint_core::id::{CredentialId, ProviderId};
 use evermint_core::time::UnixMs;
 
-/// Maximum number of overdue keep-alives of a connector that have an actor in one shard.
+/// Maximum number of these mints of a connector that have an actor in one shard.
 const STARTED_MAX: usize = 4;
 
 /// Has one lane per connector, so that an issuer that is down holds up only its own users.

@@ -8,11 +8,14 @@
 //! state, and performs the actions that it returns: proposals, journal writes, the mint and the
 //! timer. Each action runs as a task, and its result comes back as another event.
 
+use std::convert::Infallible;
 use std::sync::Arc;
 
 use evermint_core::command::Command;
+use evermint_core::credential::Credential;
 use evermint_core::id::{CredentialId, TicketId};
 use evermint_core::mint::Admission;
+use evermint_core::priority::{Priority, READER_TIMEOUT, Rank};
 use evermint_failpoint::{Point, reach};
 use evermint_protocol::journal::{JournalEntry, Progress};
 use evermint_protocol::owner::{Action, Event, Facts, JournalFailed, MintTask, Owner};
@@ -52,10 +55,8 @@ enum QueuePosition {
     /// The mint waits for the issuer.
     Waiting {
         admitted: oneshot::Receiver<Admission>,
-        /// Whether it was queued with the lowest priority, because it only keeps an unused grant
-        /// from expiring.
-        is_keep_alive: bool,
-        /// Whether it was queued as a mint that somebody is waiting for, which may bypass the
+        priority: Priority,
+        /// Whether it was queued as a mint that a person is waiting for, which may bypass the
         /// circuit breaker.
         is_attended: bool,
         /// Holds the place in the queue. Dropping it leaves the queue.
@@ -63,34 +64,6 @@ enum QueuePosition {
     },
     /// The limits allow the request.
     Admitted(Admission),
-}
-
-impl QueuePosition {
-    /// Whether a mint that needs admission has to join the issuer's queue, or to rejoin it with a
-    /// higher priority.
-    fn must_enqueue(&self, facts: &Facts) -> bool {
-        match self {
-            Self::None => true,
-            Self::Admitted(_) => false,
-            Self::Waiting {
-                is_keep_alive,
-                is_attended,
-                ..
-            } => {
-                let Some(credential) = facts.credential.as_deref() else {
-                    return false;
-                };
-
-                // A reader or a login needs the token, so the mint leaves the queue for
-                // keep-alives.
-                let became_urgent = *is_keep_alive && !credential.is_keep_alive();
-                // A person has asked for the mint, so it stops waiting for the circuit breaker.
-                let became_attended = !*is_attended && mint::is_attended(credential);
-
-                became_urgent || became_attended
-            }
-        }
-    }
 }
 
 impl Actor for CredentialActor {
@@ -159,8 +132,8 @@ impl CredentialState {
 
         if !self.owner.needs_admission() {
             self.queue_position = QueuePosition::None;
-        } else if self.queue_position.must_enqueue(&facts) {
-            self.queue_position = self.wait_for_issuer(myself, &facts);
+        } else {
+            self.keep_queued(myself, &facts);
         }
 
         // An idle connection of a user gives up its actor to save memory. `placement` starts a new
@@ -174,28 +147,70 @@ impl CredentialState {
         }
     }
 
+    /// Joins the issuer's queue, or rejoins it if the mint's priority has changed. A mint that has
+    /// been admitted keeps its admission.
+    fn keep_queued(&mut self, myself: &ActorRef<CredentialMsg>, facts: &Facts) {
+        let Some(credential) = &facts.credential else {
+            return;
+        };
+        let queued_as = match &self.queue_position {
+            QueuePosition::None => None,
+            QueuePosition::Waiting {
+                priority,
+                is_attended,
+                ..
+            } => Some((*priority, *is_attended)),
+            QueuePosition::Admitted(_) => return,
+        };
+
+        let subject = facts.next_borrower().unwrap_or(credential);
+        let priority = self.app.rank(&self.id, subject).priority;
+        if let Some((former_priority, was_attended)) = queued_as {
+            let became_attended = !was_attended && mint::is_attended(credential);
+            if priority == former_priority && !became_attended {
+                return;
+            }
+
+            // A long outage leaves very many mints without a reader. They wait in the shard's
+            // backlog, which needs no actor for them.
+            let is_abandoned = priority == Priority::Background && former_priority != priority;
+            if is_abandoned && self.owner.may_be_recreated(facts) {
+                self.queue_position = QueuePosition::None;
+                myself.stop(None);
+                return;
+            }
+        }
+        self.queue_position = self.wait_for_issuer(myself, facts, credential, priority);
+    }
+
     /// Joins the issuer's queue. This happens before the ticket is requested, so that the wait uses
     /// none of the ticket's lifetime. While the circuit breaker is open, the waiting task also
     /// offers the credential to other replicas.
-    fn wait_for_issuer(&self, myself: &ActorRef<CredentialMsg>, facts: &Facts) -> QueuePosition {
-        let Some(credential) = &facts.credential else {
-            return QueuePosition::None;
-        };
+    fn wait_for_issuer(
+        &self,
+        myself: &ActorRef<CredentialMsg>,
+        facts: &Facts,
+        credential: &Arc<Credential>,
+        priority: Priority,
+    ) -> QueuePosition {
         let (admit, admitted) = oneshot::channel();
 
         // The mint may be for a narrowed token: this credential's own, or that of a derived
         // credential that shares its refresh token and so *borrows* its ticket.
-        let derivation = facts.derivation(credential, facts.next_borrower());
-        let admission = mint::admission(&self.app, credential, derivation.as_ref());
+        let borrower = facts.next_borrower();
+        let derivation = facts.derivation(credential, borrower);
+        let admission = mint::admission(&self.app, credential, derivation.as_ref(), priority);
 
         let myself = myself.clone();
         let app = Arc::clone(&self.app);
         let id = self.id.clone();
+        let subject = borrower.unwrap_or(credential).id.clone();
         let task = tokio::spawn(async move {
             let admission = tokio::select! {
                 biased;
                 admission = admission => admission,
-                never = failover::offer_during_outage(&app, &id) => match never {},
+                never = failover::offer_during_outage(&app, &id, priority) => match never {},
+                never = watch_priority(&app, &myself, (&id, &subject), priority) => match never {},
             };
             if admit.send(admission).is_ok() {
                 // The actor may have stopped.
@@ -203,13 +218,12 @@ impl CredentialState {
             }
         });
 
-        let is_keep_alive = self.app.is_keep_alive(credential);
         let is_attended = mint::is_attended(credential);
-        decisions::queued(&self.id, is_keep_alive, is_attended);
+        decisions::queued(&self.id, priority, is_attended);
 
         QueuePosition::Waiting {
             admitted,
-            is_keep_alive,
+            priority,
             is_attended,
             _task: AbortOnDropHandle::new(task),
         }
@@ -341,6 +355,35 @@ impl CredentialState {
                 .await;
             send_event(Event::Minted(minted));
         });
+    }
+}
+
+/// Wakes the actor of `id` when time alone has changed the priority of its mint for `subject`: the
+/// token has expired, or the last reader has left.
+async fn watch_priority(
+    app: &AppState,
+    actor: &ActorRef<CredentialMsg>,
+    (id, subject): (&CredentialId, &CredentialId),
+    queued_as: Priority,
+) -> Infallible {
+    loop {
+        let rank = app
+            .view
+            .state()
+            .credentials
+            .get(subject)
+            .map(|c| app.rank(id, c));
+        match rank {
+            Some(Rank { priority, .. }) if priority != queued_as => {
+                // The actor may have stopped. If it sees the former priority again, this goes on.
+                drop(actor.cast(Event::Changed));
+                tokio::time::sleep(READER_TIMEOUT).await;
+            }
+            Some(Rank {
+                until: Some(until), ..
+            }) => tokio::time::sleep(until.since(app.view.now())).await,
+            Some(_) | None => return std::future::pending().await,
+        }
     }
 }
 

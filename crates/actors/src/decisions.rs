@@ -8,6 +8,7 @@ use std::time::Duration;
 use evermint_core::command::{Answer, Command};
 use evermint_core::id::CredentialId;
 use evermint_core::port::ProposeError;
+use evermint_core::priority::Priority;
 use evermint_protocol::owner::MintTask;
 use tracing::{Level, debug, enabled};
 
@@ -18,8 +19,8 @@ const TARGET: &str = "evermint::decisions";
 /// How long a follower waits for the result of a mint, to say when the next one is due.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(1);
 
-pub(crate) fn queued(credential: &CredentialId, is_keep_alive: bool, is_attended: bool) {
-    debug!(target: TARGET, %credential, is_keep_alive, is_attended, "a mint waits for its turn at the issuer");
+pub(crate) fn queued(credential: &CredentialId, priority: Priority, is_attended: bool) {
+    debug!(target: TARGET, %credential, ?priority, is_attended, "a mint waits for its turn at the issuer");
 }
 
 pub(crate) fn proposing(credential: &CredentialId, command: &Command) {

@@ -29,6 +29,7 @@ use evermint_core::login_material::{LoginAccessToken, LoginMaterial};
 use evermint_core::mint::{
     Admission, DueMint, Failure, FailureClass, FailureKind, MintOrder, Minted, SealedMint,
 };
+use evermint_core::priority::Priority;
 use evermint_core::requester::Requester;
 use evermint_core::secret::{Sealed, Secret};
 use evermint_core::shared_grant::GrantToken;
@@ -54,11 +55,14 @@ pub(crate) fn admission(
     app: &AppState,
     credential: &Arc<Credential>,
     derivation: Option<&Derivation>,
+    priority: Priority,
 ) -> BoxFuture<'static, Admission> {
     // If the material cannot be decrypted, the mint gets an empty admission without waiting. It
     // then fails with that reason and sends nothing.
-    with_due_mint(app, credential, derivation, |due| app.minter.admit(due))
-        .unwrap_or_else(|| Box::pin(ready(Box::new(()) as Admission)))
+    with_due_mint(app, credential, derivation, priority, |due| {
+        app.minter.admit(due)
+    })
+    .unwrap_or_else(|| Box::pin(ready(Box::new(()) as Admission)))
 }
 
 /// Describes the next mint of a credential to `inspect`, with the details that decide its issuer's
@@ -68,22 +72,28 @@ pub(crate) fn with_due_mint<T>(
     app: &AppState,
     credential: &Arc<Credential>,
     derivation: Option<&Derivation>,
+    priority: Priority,
     inspect: impl FnOnce(DueMint<'_>) -> T,
 ) -> Option<T> {
+    // Readers are served in the order of their arrival, however long ago their tokens expired.
+    let needed_by = |subject: &Credential| match priority {
+        Priority::Awaited => app.view.now(),
+        Priority::Scheduled | Priority::Background => subject.needed_by(),
+    };
+
     if let Some(derivation) = derivation {
         let (config, secrets) = input(app, credential, Some(derivation)).ok()?;
         return Some(inspect(DueMint {
             config: &config,
             secrets: &secrets,
             requester: &Requester::new(&derivation.child, &config),
-            is_keep_alive: false,
-            needed_by: derivation.child.needed_by(),
+            priority,
+            needed_by: needed_by(&derivation.child),
             is_first: is_untried(&derivation.child),
             is_attended: false,
         }));
     }
 
-    let is_keep_alive = app.is_keep_alive(credential);
     let is_attended = is_attended(credential);
     let is_trial = is_trial_next(credential);
 
@@ -94,16 +104,21 @@ pub(crate) fn with_due_mint<T>(
     };
 
     // A first mint does not wait for an issuer that is down, so that its failure tells the operator
-    // why there is no token. Nobody waits for a keep-alive.
-    let is_first = is_trial || (!is_keep_alive && is_untried(credential));
+    // why there is no token. Every idle user lacks a token too, but that is no new configuration.
+    let is_idle_user = credential.is_connection()
+        && credential
+            .refresh
+            .iter()
+            .all(|refresh| !refresh.is_logging_in());
+    let is_first = is_trial || (!is_idle_user && is_untried(credential));
 
     let (config, secrets) = input(app, credential, None).ok()?;
     Some(inspect(DueMint {
         config: &config,
         secrets: &secrets,
         requester: &Requester::new(credential, &config),
-        is_keep_alive,
-        needed_by: credential.needed_by(),
+        priority,
+        needed_by: needed_by(credential),
         is_attended,
         is_first,
     }))
@@ -126,17 +141,13 @@ fn is_trial_next(credential: &Credential) -> bool {
     }
 }
 
-/// Whether somebody is waiting for the next mint, so that it need not wait for the circuit breaker:
-/// a person has just asked for it, by a login, new material or a rotation, or a reader needs the
-/// token while the issuer is unreachable.
+/// Whether a person has just asked for the next mint, by a login, new material or a rotation. It
+/// then need not wait for the circuit breaker.
 pub(crate) fn is_attended(credential: &Credential) -> bool {
     credential.next_mint().is_some_and(|(refresh, _, reason)| {
         let is_new_login = refresh.is_logging_in() && refresh.failures == 0;
 
-        is_trial_next(credential)
-            || is_new_login
-            || reason == Reason::Rotate
-            || refresh.is_awaited_while_unreachable()
+        is_trial_next(credential) || is_new_login || reason == Reason::Rotate
     })
 }
 

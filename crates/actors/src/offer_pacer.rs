@@ -1,96 +1,208 @@
-//! A token bucket that limits how fast credentials with expired tokens are *offered*: passed to
-//! another replica because this one cannot reach their issuer (see `failover`).
+//! Decides how fast waiting credentials are *offered*: passed to another replica because this one
+//! cannot reach their issuer (see `failover`).
 //!
-//! Each offer is a replicated write. Without a limit, an issuer that is down for everyone would
-//! cause so many that they take the cluster's capacity away from the credentials of healthy
-//! issuers.
+//! Each offer is a replicated write, and helps only if another replica can mint. A replica finds
+//! that out from the log, which has the mints of all. Until it sees one, the issuer may be down for
+//! everybody, so only a few credentials move as *scouts*. As soon as one mint succeeds, the others
+//! follow.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use tokio::sync::Mutex as FairMutex;
-use tokio::time::{Instant, sleep};
+use evermint_core::credential::Credential;
+use evermint_core::id::Workspace;
+use evermint_core::requester::Requester;
+use tokio::sync::{Mutex as FairMutex, Notify};
+use tokio::time::{Instant, sleep, sleep_until};
 
-/// The interval between the offers of one backlog, once its burst is used up.
-const INTERVAL: Duration = Duration::from_millis(100);
-
-/// The number of offers that need not wait.
+/// The number of offers that a [`TokenBucket`] allows without a wait.
 const BURST: u32 = 100;
 
-/// Identifies a line of waiting credentials. Each line has its own limit.
+/// The interval between scouts, once their burst is used up.
+const SCOUT_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The same for credentials that no reader and no valid token makes urgent, while another replica
+/// can mint. Without a limit, they would take the log's capacity from healthy issuers.
+const BACKLOG_INTERVAL: Duration = Duration::from_millis(100);
+
+/// A mint after this long without any may mean that an outage has ended for all replicas.
+const SILENCE: Duration = Duration::from_secs(10);
+
+/// How long offers then wait for this replica's own probe.
+const PROBE_TIME: Duration = Duration::from_secs(2);
+
+/// The credentials that an outage holds back together.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Backlog {
-    pub(crate) token_url: String,
-    /// Whether their requests would only keep an unused grant from expiring. There can be very
-    /// many, so they wait apart.
-    pub(crate) is_keep_alive: bool,
+struct Affected {
+    token_url: String,
+    /// `None` for all OAuth apps at this endpoint.
+    app: Option<(Workspace, u64)>,
 }
 
-/// For each backlog, the time at which its whole burst is available again.
+impl Affected {
+    fn with(credential: &Credential, is_of_one_app: bool) -> Option<Self> {
+        let config = &credential.refresh.as_ref()?.config;
+        let requester = Requester::new(credential, config);
+        Some(Self {
+            token_url: config.token_url.clone(),
+            app: is_of_one_app.then_some((requester.workspace, requester.app)),
+        })
+    }
+}
+
+/// The offers of this replica, by outage.
 #[derive(Default)]
-pub(crate) struct OfferPacer(Mutex<BTreeMap<Backlog, Arc<FairMutex<Instant>>>>);
+pub(crate) struct OfferPacer(Mutex<BTreeMap<Affected, Arc<OfferLine>>>);
 
 impl OfferPacer {
-    /// Waits until the next credential of `backlog` may be offered. A wait that is cancelled uses
-    /// no turn.
-    pub(crate) async fn turn(&self, backlog: Backlog) {
-        let line = self.line(backlog);
-        let mut refilled_at = line.lock().await;
+    /// The line in which a credential waits for its offer; `None` if it has no refresh.
+    pub(crate) fn line(
+        &self,
+        credential: &Credential,
+        is_of_one_app: bool,
+    ) -> Option<Arc<OfferLine>> {
+        let affected = Affected::with(credential, is_of_one_app)?;
+        Some(Arc::clone(locked(&self.0).entry(affected).or_default()))
+    }
+
+    /// Reports that some replica has minted `credential`.
+    pub(crate) fn note_mint(&self, credential: &Credential) {
+        let lines = locked(&self.0);
+        if lines.is_empty() {
+            return;
+        }
+        for is_of_one_app in [true, false] {
+            let affected = Affected::with(credential, is_of_one_app);
+            if let Some(line) = affected.and_then(|affected| lines.get(&affected)) {
+                line.note_mint();
+            }
+        }
+    }
+
+    /// Forgets the lines in which nobody waits, once their scouts' burst is available again.
+    pub(crate) fn prune(&self) {
+        locked(&self.0).retain(|_, line| Arc::strong_count(line) > 1 || !line.scouts.is_full());
+    }
+}
+
+/// The offers of one outage.
+#[derive(Default)]
+pub(crate) struct OfferLine {
+    scouts: TokenBucket,
+    backlog: TokenBucket,
+    minted: Notify,
+    streak: Mutex<Option<Streak>>,
+}
+
+/// Successful mints without a [`SILENCE`] between them.
+#[derive(Clone, Copy)]
+struct Streak {
+    first_at: Instant,
+    last_at: Instant,
+    /// Whether this replica has tested the issuer again since the first one.
+    has_probed: bool,
+}
+
+impl OfferLine {
+    /// Waits until a credential may be offered. Calls `probe` if this replica should first test
+    /// whether it can mint again itself.
+    pub(crate) async fn turn(&self, is_urgent: bool, probe: impl FnOnce()) {
+        tokio::select! {
+            biased;
+            () = self.scouts.take(SCOUT_INTERVAL) => return,
+            () = self.minted.notified() => {}
+        }
+
+        // At the end of an outage, one replica is the first to notice. The others must not pass
+        // their whole queues to it.
+        let streak = locked(&self.streak).as_mut().map(|streak| {
+            let before = *streak;
+            streak.has_probed = true;
+            before
+        });
+        if let Some(streak) = streak {
+            if !streak.has_probed {
+                probe();
+            }
+            sleep_until(streak.first_at + PROBE_TIME).await;
+        }
+
+        if !is_urgent {
+            self.backlog.take(BACKLOG_INTERVAL).await;
+        }
+    }
+
+    fn note_mint(&self) {
+        let now = Instant::now();
+        let mut streak = locked(&self.streak);
+        *streak = Some(match *streak {
+            Some(streak) if now - streak.last_at < SILENCE => Streak {
+                last_at: now,
+                ..streak
+            },
+            Some(_) | None => Streak {
+                first_at: now,
+                last_at: now,
+                has_probed: false,
+            },
+        });
+        drop(streak);
+        self.minted.notify_waiters();
+    }
+}
+
+/// Stores the time at which its whole [`BURST`] is available again.
+#[derive(Default)]
+struct TokenBucket(FairMutex<Option<Instant>>);
+
+impl TokenBucket {
+    /// Waits for a token. A wait that is cancelled uses none.
+    async fn take(&self, interval: Duration) {
+        let mut full_at = self.0.lock().await;
 
         // Each offer delays the refill by one interval. An offer has to wait only if the refill is
         // then more than a whole burst away.
         let now = Instant::now();
-        let next = (*refilled_at).max(now) + INTERVAL;
-        let wait = (next - now).saturating_sub(INTERVAL * BURST);
+        let next = full_at.map_or(now, |at| at.max(now)) + interval;
+        let wait = (next - now).saturating_sub(interval * BURST);
         if !wait.is_zero() {
             sleep(wait).await;
         }
-        *refilled_at = next;
+        *full_at = Some(next);
     }
 
-    fn line(&self, backlog: Backlog) -> Arc<FairMutex<Instant>> {
-        let mut lines = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(line) = lines.get(&backlog) {
-            return Arc::clone(line);
-        }
-
-        // Forget the lines in which nobody waits, once their burst is fully available again.
-        let now = Instant::now();
-        lines.retain(|_, line| Arc::get_mut(line).is_none_or(|unused| *unused.get_mut() > now));
-
-        let line = Arc::new(FairMutex::new(now));
-        lines.insert(backlog, Arc::clone(&line));
-        line
+    fn is_full(&self) -> bool {
+        let full_at = self.0.try_lock();
+        full_at.is_ok_and(|full_at| full_at.is_none_or(|at| at <= Instant::now()))
     }
+}
+
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    async fn time_for(pacer: &OfferPacer, token_url: &str, offers: u32) -> Duration {
+    async fn time_for(bucket: &TokenBucket, offers: u32) -> Duration {
         let began = Instant::now();
         for _ in 0..offers {
-            pacer
-                .turn(Backlog {
-                    token_url: token_url.to_owned(),
-                    is_keep_alive: false,
-                })
-                .await;
+            bucket.take(BACKLOG_INTERVAL).await;
         }
         began.elapsed()
     }
 
     #[tokio::test(start_paused = true)]
-    async fn only_a_large_backlog_waits_and_it_delays_no_other_issuer() {
-        let pacer = OfferPacer::default();
+    async fn only_offers_beyond_the_burst_wait() {
+        let bucket = TokenBucket::default();
 
-        assert_eq!(time_for(&pacer, "a", 100).await, Duration::ZERO);
-        assert_eq!(time_for(&pacer, "b", 100).await, Duration::ZERO);
-        assert_eq!(time_for(&pacer, "a", 50).await, Duration::from_secs(5));
+        assert_eq!(time_for(&bucket, 100).await, Duration::ZERO);
+        assert_eq!(time_for(&bucket, 50).await, Duration::from_secs(5));
 
         sleep(Duration::from_secs(60)).await;
-        assert_eq!(time_for(&pacer, "a", 110).await, Duration::from_secs(1));
+        assert!(bucket.is_full());
+        assert_eq!(time_for(&bucket, 110).await, Duration::from_secs(1));
     }
 }

@@ -12,19 +12,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use evermint_core::credential::Credential;
-use evermint_core::id::{CredentialId, ShardId};
+use evermint_core::id::{CredentialId, Position, ShardId};
 use evermint_core::placement::shard_of;
 use evermint_core::port::{StateUpdate, Touched};
 use evermint_core::record::Key;
 use evermint_core::state::State;
 use evermint_core::time::millis;
+use futures::StreamExt as _;
 use ractor::{Actor, ActorId, ActorProcessingErr, ActorRef, SupervisionEvent};
 use tokio::sync::oneshot;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::app::AppState;
 use crate::feed;
-use crate::resting::{SEARCH_INTERVAL, is_resting};
+use crate::resting::{SEARCH_INTERVAL, WAKE_BEFORE_DUE, is_resting};
 use crate::shard::{ShardActor, ShardMsg};
 
 /// Interval between checks of the cluster clock.
@@ -41,6 +42,8 @@ pub(crate) enum PlacementMsg {
     CheckClock,
     /// Start the actors of connections that are due soon.
     WakeConnections,
+    /// A gateway has announced waiting readers of these credentials.
+    Awaited(Vec<CredentialId>),
     /// Answer when all running mints have finished.
     Drain(oneshot::Sender<()>),
 }
@@ -55,8 +58,11 @@ pub(crate) struct PlacementState {
     /// The lowest [`clock_offset`] since all timers were last set again. If the offset has grown
     /// since then, timers can be late by up to the difference.
     timer_offset: i128,
-    /// The tasks that send `Changed`, `CheckClock` and `WakeConnections`. They stop with the actor.
+    /// The position of the last `Changed`. Tokens after it are new.
+    seen: Position,
+    /// The tasks that send the messages. They stop with the actor.
     _feed: AbortOnDropHandle<()>,
+    _readers: AbortOnDropHandle<()>,
     _clock: AbortOnDropHandle<()>,
     _search: AbortOnDropHandle<()>,
 }
@@ -72,22 +78,34 @@ impl Actor for PlacementActor {
         app: Arc<AppState>,
     ) -> Result<PlacementState, ActorProcessingErr> {
         let actor = myself.clone();
-        let feed = feed::start(&app, move |_, change| {
+        let feed = feed::start(&app, move |app, change| {
+            if !change.state.meta.reschedules.is_empty() {
+                app.has_reschedules.notify_one();
+            }
+
             let affects_actors = |key: &Key| matches!(key, Key::Shard(_) | Key::Credential(_));
             if change.touched.any(affects_actors) {
                 drop(actor.cast(PlacementMsg::Changed(change)));
             }
         });
 
+        let actor = myself.clone();
+        let readers = tokio::spawn(app.view.announced_readers().for_each(move |ids| {
+            drop(actor.cast(PlacementMsg::Awaited(ids)));
+            std::future::ready(())
+        }));
+
         let clock = myself.send_interval(CLOCK_INTERVAL, || PlacementMsg::CheckClock);
         let search = myself.send_interval(SEARCH_INTERVAL, || PlacementMsg::WakeConnections);
         Ok(PlacementState {
             timer_offset: clock_offset(&app),
+            seen: app.view.state().meta.position,
             app,
             shards: BTreeMap::new(),
             shard_by_actor: HashMap::new(),
             drain_waiters: Vec::new(),
             _feed: feed,
+            _readers: AbortOnDropHandle::new(readers),
             _clock: AbortOnDropHandle::new(clock),
             _search: AbortOnDropHandle::new(search),
         })
@@ -102,7 +120,12 @@ impl Actor for PlacementActor {
         match message {
             PlacementMsg::Changed(change) => state.changed(&myself, change).await?,
             PlacementMsg::CheckClock => state.check_clock(),
-            PlacementMsg::WakeConnections => state.wake_connections(&myself).await?,
+            PlacementMsg::WakeConnections => {
+                state.app.offers.prune();
+                state.app.readers.prune(state.app.view.now());
+                state.wake_connections(&myself).await?;
+            }
+            PlacementMsg::Awaited(ids) => state.promote(&myself, ids).await?,
             PlacementMsg::Drain(done) => {
                 state.drain_waiters.push(done);
                 state.notify_shards();
@@ -162,6 +185,7 @@ impl PlacementState {
         change: StateUpdate,
     ) -> Result<(), ActorProcessingErr> {
         let state = &change.state;
+        let seen = std::mem::replace(&mut self.seen, state.meta.position);
         let Touched::Keys(keys) = change.touched else {
             self.notify_shards();
             return self.check_credentials(myself, state, |_| true).await;
@@ -174,6 +198,12 @@ impl PlacementState {
                     moved_shards.insert(shard);
                 }
                 Key::Credential(id) => {
+                    if let Some(credential) = state.credentials.get(&id)
+                        && credential.value.iter().any(|value| value.position > seen)
+                    {
+                        self.app.offers.note_mint(credential);
+                    }
+
                     let home = shard_of(&id, state.settings().shards);
                     self.check_shard(myself, state, home, vec![id]).await?;
                 }
@@ -195,6 +225,20 @@ impl PlacementState {
             moved_shards.contains(&credential.shard)
         })
         .await
+    }
+
+    /// Lets the mints overtake for which a reader has begun to wait.
+    async fn promote(
+        &mut self,
+        myself: &ActorRef<PlacementMsg>,
+        announced: Vec<CredentialId>,
+    ) -> Result<(), ActorProcessingErr> {
+        let state = self.app.view.state();
+        for id in self.app.readers.record(announced, self.app.view.now()) {
+            let home = shard_of(&id, state.settings().shards);
+            self.check_shard(myself, &state, home, vec![id]).await?;
+        }
+        Ok(())
     }
 
     async fn wake_connections(
@@ -219,7 +263,10 @@ impl PlacementState {
     ) -> Result<(), ActorProcessingErr> {
         let now = self.app.view.now();
         let mut by_shard: BTreeMap<ShardId, Vec<_>> = BTreeMap::new();
-        for credential in state.credentials.values() {
+        let candidates = state
+            .credentials_of_named_providers()
+            .chain(state.connections_due_by(now + WAKE_BEFORE_DUE));
+        for credential in candidates {
             if wanted(credential) && !is_resting(credential, now) {
                 let credentials = by_shard.entry(credential.home_shard(state)).or_default();
                 credentials.push((credential.needed_by(), credential.id.clone()));

@@ -15,7 +15,7 @@ pub(crate) const SEARCH_INTERVAL: Duration = Duration::from_secs(30);
 
 /// A connection gets its actor this long before it is due, so that at least one search finds it in
 /// time.
-const WAKE_BEFORE_DUE: Duration = Duration::from_secs(75);
+pub(crate) const WAKE_BEFORE_DUE: Duration = Duration::from_secs(75);
 
 /// Whether a credential is a template, or a connection without a mint in the near future.
 pub(crate) fn is_resting(credential: &Credential, now: UnixMs) -> bool {

@@ -10,7 +10,7 @@ use evermint_core::port::{Clock, Minter, Proposer, StateView};
 use evermint_protocol::owner::Identity;
 use evermint_seal::Keyring;
 use ractor::{Actor, ActorId, ActorProcessingErr, ActorRef, SpawnErr, SupervisionEvent};
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -19,7 +19,9 @@ use crate::journal::{Journal, JournalError};
 use crate::keyed_mutex::KeyedMutex;
 use crate::offer_pacer::OfferPacer;
 use crate::placement::{PlacementActor, PlacementMsg};
+use crate::readers::AnnouncedReaders;
 use crate::recovery::RecoveryActor;
+use crate::reschedule;
 use crate::responses::Responses;
 use crate::revocation::RevocationActor;
 
@@ -62,6 +64,8 @@ pub struct Tree {
     ended: JoinHandle<()>,
     /// The task that reports whether the journal can be written.
     _journal_watch: AbortOnDropHandle<()>,
+    /// The task that continues the changes of connectors.
+    _reschedules: AbortOnDropHandle<()>,
     app: Arc<AppState>,
 }
 
@@ -84,6 +88,8 @@ impl Tree {
             responses: config.responses,
             mint_locks: KeyedMutex::default(),
             offers: OfferPacer::default(),
+            readers: AnnouncedReaders::default(),
+            has_reschedules: Notify::new(),
             me: Identity { replica, session },
             draining: AtomicBool::new(false),
         });
@@ -96,10 +102,16 @@ impl Tree {
             let view = Arc::clone(&watched.view);
             Arc::clone(&watched.journal).watch(move |works| view.report_journal(works))
         });
+
+        let shared = Arc::clone(&app);
+        let reschedules = evermint_runtime::supervise("connector changes", move || {
+            reschedule::run(Arc::clone(&shared))
+        });
         Ok(Self {
             root,
             ended,
             _journal_watch: AbortOnDropHandle::new(tokio::spawn(watch)),
+            _reschedules: AbortOnDropHandle::new(tokio::spawn(reschedules)),
             app,
         })
     }

@@ -11,10 +11,12 @@ use std::time::Duration;
 
 use evermint_core::credential::Credential;
 use evermint_core::id::CredentialId;
+use evermint_core::priority::Priority;
 use evermint_protocol::owner::Event;
 use evermint_protocol::recovery;
 use ractor::{Actor, ActorId, ActorProcessingErr, ActorRef, SupervisionEvent};
 use tokio::task::JoinSet;
+use tokio::time::Instant;
 
 use crate::app::AppState;
 use crate::backlog::Backlog;
@@ -25,6 +27,8 @@ use crate::resting::is_resting;
 const RESTART_MIN: Duration = Duration::from_secs(1);
 /// Maximum delay.
 const RESTART_MAX: Duration = Duration::from_secs(60);
+/// An actor that has not failed for this long starts with the first delay again.
+const FAILURES_KEPT: Duration = Duration::from_secs(600);
 
 pub(crate) struct ShardActor;
 
@@ -41,13 +45,13 @@ pub(crate) struct ShardState {
     app: Arc<AppState>,
     children: BTreeMap<CredentialId, ActorRef<CredentialMsg>>,
     credential_by_actor: HashMap<ActorId, CredentialId>,
-    /// Number of failures of each credential's actor.
-    failures: BTreeMap<CredentialId, u32>,
+    /// The number of recent failures of a credential's actor, and the time of the last one.
+    failures: BTreeMap<CredentialId, (u32, Instant)>,
     /// Credentials whose actors wait for their restart.
     delayed: BTreeSet<CredentialId>,
     /// The timers that send `Restart`.
     restarts: JoinSet<()>,
-    /// The overdue keep-alives that wait for an actor.
+    /// The overdue mints that nobody waits for, until they get an actor.
     backlog: Backlog,
 }
 
@@ -94,7 +98,7 @@ impl Actor for ShardActor {
                 }
             }
         }
-        state.start_keep_alives(&myself).await?;
+        state.start_backlog(&myself).await?;
         state.stop_if_idle(&myself);
         Ok(())
     }
@@ -120,7 +124,7 @@ impl Actor for ShardActor {
             }
             SupervisionEvent::ActorStarted(_) | SupervisionEvent::ProcessGroupChanged(_) => {}
         }
-        state.start_keep_alives(&myself).await?;
+        state.start_backlog(&myself).await?;
         state.stop_if_idle(&myself);
         Ok(())
     }
@@ -138,10 +142,10 @@ impl ShardState {
             return Ok(());
         }
 
-        // An overdue keep-alive waits in the backlog, without an actor.
+        // An overdue mint that nobody waits for stays in the backlog, without an actor.
         let state = self.app.view.state();
         if let Some(credential) = state.credentials.get(&id)
-            && self.app.is_keep_alive(credential)
+            && self.app.rank(&id, credential).priority == Priority::Background
             && self.app.owns(&state, credential.shard)
             && let Some((connector, (due_at, _))) = credential.connector().zip(credential.due())
             && due_at <= self.app.view.now()
@@ -153,12 +157,12 @@ impl ShardState {
     }
 
     /// Starts actors for the backlog, as far as it has room.
-    async fn start_keep_alives(
+    async fn start_backlog(
         &mut self,
         myself: &ActorRef<ShardMsg>,
     ) -> Result<(), ActorProcessingErr> {
         loop {
-            // A keep-alive has finished once its next mint is in the future. While a mint is
+            // It has finished once its next mint is in the future. While a mint is
             // running, the credential has no due time.
             let is_running = |id: &CredentialId| {
                 let (state, now) = (self.app.view.state(), self.app.view.now());
@@ -212,7 +216,11 @@ impl ShardState {
     }
 
     fn restart_later(&mut self, myself: &ActorRef<ShardMsg>, id: CredentialId) {
-        let failures = self.failures.entry(id.clone()).or_default();
+        let now = Instant::now();
+        self.failures
+            .retain(|_, (_, last_at)| now - *last_at < FAILURES_KEPT);
+        let (failures, last_at) = self.failures.entry(id.clone()).or_insert((0, now));
+        *last_at = now;
         let delay = (RESTART_MIN * (1 << (*failures).min(6))).min(RESTART_MAX);
         *failures += 1;
         self.delayed.insert(id.clone());

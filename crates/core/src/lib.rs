@@ -27,6 +27,7 @@ mod rules;
 mod stored;
 mod values;
 
+use objects::indexes;
 pub use objects::{
     assertion, attachment, audit, backend, client, cluster_ca, cluster_issuer, connector,
     credential, granted, idempotency, identity, involved, key_server, keys, kind, mint, provider,
@@ -35,8 +36,8 @@ pub use objects::{
 pub use rules::{
     amendment, backoff, bundle, change, client_secrets, clock_changes, derived, destinations,
     doubt, environment, failover, forwarding, invariant, lineage, material_expiry, placement,
-    refresh, refused_key, refused_token, renewal, requester, shared_grant, spent, superseded,
-    tickets,
+    priority, refresh, refused_key, refused_token, renewal, requester, shared_grant, spent,
+    superseded, tickets,
 };
 pub use stored::{encoding, legacy_causes, record, stored_changes, version};
 pub use values::{

@@ -14,8 +14,8 @@ use futures::stream::BoxStream;
 
 use crate::audit::Origin;
 use crate::command::{Answer, Command};
-use crate::id::{Position, ReplicaId, SessionId};
-use crate::mint::{Admission, DueMint, Failure, MintOrder, Minted, Probed, RevokeOrder};
+use crate::id::{CredentialId, Position, ReplicaId, SessionId};
+use crate::mint::{Admission, DueMint, Failure, MintOrder, Minted, Outage, Probed, RevokeOrder};
 use crate::profile::login::ConnectionValue;
 use crate::record::Key;
 use crate::secret::Secret;
@@ -136,6 +136,15 @@ pub trait StateView: Send + Sync + 'static {
     /// shards.
     fn report_journal(&self, _works: bool) {}
 
+    /// Tells the owner of a credential that a reader is [waiting](crate::priority) for its token.
+    /// The message bypasses the log, and may be lost.
+    fn announce_reader(&self, _credential: &CredentialId) {}
+
+    /// The credentials for which a replica has announced readers to this one.
+    fn announced_readers(&self) -> BoxStream<'static, Vec<CredentialId>> {
+        Box::pin(futures::stream::pending())
+    }
+
     /// Duration of the current contact with a leader that has a quorum; zero without contact.
     fn contact_duration(&self) -> Duration;
 
@@ -202,10 +211,13 @@ pub trait Minter: Send + Sync + 'static {
     fn admit(&self, mint: DueMint<'_>) -> BoxFuture<'static, Admission>;
 
     /// Waits until this replica holds back requests to the issuer of a mint because earlier ones
-    /// failed, and returns the reason in one line.
-    fn outage(&self, _mint: DueMint<'_>) -> BoxFuture<'static, String> {
+    /// failed.
+    fn outage(&self, _mint: DueMint<'_>) -> BoxFuture<'static, Outage> {
         Box::pin(std::future::pending())
     }
+
+    /// Ends the current pause of an [outage](Self::outage), so that one request tests the issuer.
+    fn probe_now(&self, _mint: DueMint<'_>) {}
 
     /// Runs one mint. Returns by the order's deadline, after closing the connection.
     ///

@@ -12,7 +12,7 @@ use async_trait::async_trait;
 use evermint_core::credential::RefreshConfig;
 use evermint_core::id::Workspace;
 use evermint_core::mint::{
-    Admission, DueMint, Failure, FailureClass, MintOrder, Minted, Probed, RevokeOrder,
+    Admission, DueMint, Failure, FailureClass, MintOrder, Minted, Outage, Probed, RevokeOrder,
 };
 use evermint_core::port::{FinishedLogin, Minter, Prober};
 use evermint_core::port::{NewClient, Registration};
@@ -26,6 +26,7 @@ use crate::context::{MintContext, Setup};
 use crate::failure::redact::Redactor;
 use crate::http::transport::NoAnswer;
 use crate::limits::issuer_limiter::IssuerLimiter;
+use crate::limits::queue::Urgency;
 use crate::material::{FieldError, Material, MaterialError};
 use crate::narrow;
 use crate::oauth::dialect;
@@ -172,22 +173,25 @@ impl Minter for HttpMinter {
     fn admit(&self, mint: DueMint<'_>) -> BoxFuture<'static, Admission> {
         let limiter = self.limiter(mint);
 
-        // Somebody is waiting for this mint, so an open circuit breaker allows its next probe now.
-        if mint.is_attended
-            && let Some(limiter) = &limiter
+        // A first mint does not wait for an issuer that is down, so that its failure is reported
+        // immediately.
+        let fails_now =
+            |limiter: &Arc<IssuerLimiter>| mint.is_first && limiter.is_down(mint.requester);
+
+        // A person is waiting for this mint, so an open circuit breaker allows its next probe now.
+        if let Some(limiter) = &limiter
+            && (mint.is_attended || (mint.is_first && !fails_now(limiter)))
         {
             limiter.expedite(Some(mint.requester));
         }
 
-        // A first mint does not wait for an issuer that is down, so that its failure is reported
-        // immediately.
-        match limiter.filter(|limiter| !(mint.is_first && limiter.is_down(mint.requester))) {
-            Some(limiter) if mint.is_keep_alive => {
-                let permit = limiter.admit_keep_alive(mint.requester.clone(), mint.needed_by);
-                Box::pin(async { Box::new(permit.await) as Admission })
-            }
+        match limiter.filter(|limiter| !fails_now(limiter)) {
             Some(limiter) => {
-                let permit = limiter.admit(mint.requester.clone(), mint.needed_by);
+                let urgency = Urgency {
+                    priority: mint.priority,
+                    needed_by: mint.needed_by,
+                };
+                let permit = limiter.admit(mint.requester.clone(), urgency);
                 Box::pin(async { Box::new(permit.await) as Admission })
             }
             // The mint itself sends no request, or fails with the reason.
@@ -195,10 +199,16 @@ impl Minter for HttpMinter {
         }
     }
 
-    fn outage(&self, mint: DueMint<'_>) -> BoxFuture<'static, String> {
+    fn outage(&self, mint: DueMint<'_>) -> BoxFuture<'static, Outage> {
         match self.limiter(mint) {
             Some(limiter) => Box::pin(limiter.outage(mint.requester.clone())),
             None => Box::pin(std::future::pending()),
+        }
+    }
+
+    fn probe_now(&self, mint: DueMint<'_>) {
+        if let Some(limiter) = self.limiter(mint) {
+            limiter.expedite(Some(mint.requester));
         }
     }
 

@@ -122,7 +122,7 @@ pub struct RaftTiming {
     pub stable_after: Duration,
     /// How long a proposal is retried.
     pub propose: Duration,
-    /// How long sending and installing one snapshot may take.
+    /// How long a snapshot may take to send one of its chunks, and to be installed after the last.
     pub snapshot: Duration,
     /// How long deleted secrets stay in the log while a replica is down, so that it can catch up
     /// without a snapshot.

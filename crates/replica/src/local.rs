@@ -37,6 +37,7 @@ use crate::mutex::lock;
 use crate::network::leases::{LeaderId, LeaseBook};
 use crate::network::peer_status::{BackupStatus, HeartbeatReport, PeerStatus, VERSION};
 use crate::network::peers::{PeerClient, PeerClients, PeerError, TrafficClass};
+use crate::network::readers::Announcements;
 use crate::raft::Metrics;
 use crate::raft::batch::{Batcher, SubmitError};
 use crate::raft::forward::Forwarder;
@@ -70,6 +71,7 @@ pub(crate) struct Local {
     pub(crate) backups: Mutex<BackupStatus>,
     /// Answers the messages of other gateways.
     pub(crate) share_handler: std::sync::OnceLock<evermint_core::port::ShareHandler>,
+    pub(crate) readers: Announcements,
     pub(crate) refused: RefusedJoins,
     pub(crate) stamper: Stamper,
     /// The position up to which deleted secrets have been erased from this replica's files.
@@ -147,6 +149,7 @@ impl Local {
             session: SessionId(Uuid::new_v4().as_u128()),
             batcher: Batcher::start(raft.clone(), stamper.clone()),
             forwarder: Forwarder::start(),
+            readers: Announcements::default(),
             raft,
             views,
             clock,

@@ -3,6 +3,7 @@
 //! The results are based on a state that may change before they are applied. Each one contains the
 //! nonce that it replaces, so `apply` skips values that have changed.
 
+use evermint_core::credential::Credential;
 use evermint_core::keys::{self, Place, Resealed, Rewrapped};
 use evermint_core::secret::{DataKeyId, Sealed, WrappedKey};
 use evermint_core::state::State;
@@ -42,8 +43,35 @@ pub struct Stale<'a> {
 
 /// All secrets that are sealed with an older data key than the newest.
 pub fn stale(state: &State) -> impl Iterator<Item = Stale<'_>> {
+    only_stale(state, keys::sealed(state))
+}
+
+/// The [`stale`] secrets of one credential.
+pub fn stale_in<'a>(
+    state: &State,
+    credential: &'a Credential,
+) -> impl Iterator<Item = Stale<'a>> + use<'a> {
+    only_stale(state, keys::sealed_in_credential(credential))
+}
+
+/// The [`stale`] secrets in other records than credentials.
+pub fn stale_outside_credentials(state: &State) -> impl Iterator<Item = Stale<'_>> {
+    only_stale(state, keys::sealed_outside_credentials(state))
+}
+
+/// The number of [`stale`] secrets. Its cost does not grow with the number of connections.
+pub fn stale_count(state: &State) -> usize {
+    let mut counts = keys::sealed_under(state);
+    counts.pop_last();
+    counts.into_values().sum()
+}
+
+fn only_stale<'a, I: Iterator<Item = (Place, &'a Sealed)>>(
+    state: &State,
+    secrets: I,
+) -> impl Iterator<Item = Stale<'a>> + use<'a, I> {
     let newest = keys::newest(state).map(|(id, _)| id);
-    keys::sealed(state)
+    secrets
         .filter(move |(_, sealed)| Some(sealed.key) < newest)
         .map(|(place, sealed)| Stale { place, sealed })
 }
@@ -52,11 +80,6 @@ impl Stale<'_> {
     /// The place of the secret.
     pub fn place(&self) -> &Place {
         &self.place
-    }
-
-    /// Size of the ciphertext in bytes.
-    pub fn size(&self) -> usize {
-        self.sealed.ciphertext.len()
     }
 
     /// Seals the secret again with the newest data key of `keyring`.

@@ -13,7 +13,7 @@ use async_trait::async_trait;
 use evermint_core::id::{CredentialId, ProviderId, ReplicaId, TicketId};
 use evermint_core::lineage::History;
 use evermint_core::mint::{
-    Admission, DueMint, Failure, FailureClass, MintOrder, Minted, RevokeOrder,
+    Admission, DueMint, Failure, FailureClass, MintOrder, Minted, Outage, RevokeOrder,
 };
 use evermint_core::port::{Minter, StateView as _};
 use evermint_core::secret::Secret;
@@ -332,14 +332,23 @@ impl Minter for IssuerClient {
         })
     }
 
-    fn outage(&self, mint: DueMint<'_>) -> BoxFuture<'static, String> {
+    fn outage(&self, mint: DueMint<'_>) -> BoxFuture<'static, Outage> {
         let (client, url) = (self.clone(), mint.config.token_url.clone());
         Box::pin(async move {
             while !client.is_down(&url) {
                 sleep(POLL_INTERVAL).await;
             }
-            "the circuit breaker is open".to_owned()
+            Outage {
+                cause: "the circuit breaker is open".to_owned(),
+                is_of_one_app: false,
+            }
         })
+    }
+
+    fn probe_now(&self, mint: DueMint<'_>) {
+        self.with_breaker(&mint.config.token_url, |breaker| {
+            breaker.next_probe_at = now()
+        });
     }
 
     async fn mint(&self, order: MintOrder) -> Result<Minted, Failure> {

@@ -6,10 +6,10 @@ use evermint_core::profile::revocation::TokenKind;
 
 use super::*;
 
-const CONNECTOR: u128 = 1_000;
+pub(super) const CONNECTOR: u128 = 1_000;
 const KEEP_ALIVE: Duration = Duration::from_secs(20 * 3600);
 
-fn connector() -> Connector {
+pub(super) fn connector() -> Connector {
     Connector {
         return_to: Vec::new(),
         connect_url: String::new(),
@@ -20,11 +20,16 @@ fn connector() -> Connector {
 }
 
 impl World {
-    fn done(&self, command: Command) {
+    pub(super) fn done(&self, command: Command) {
         self.cluster.apply(command).outcome.unwrap();
     }
 
-    fn sealed(&self, provider: u128, name: &str, text: &str) -> evermint_core::secret::Sealed {
+    pub(super) fn sealed(
+        &self,
+        provider: u128,
+        name: &str,
+        text: &str,
+    ) -> evermint_core::secret::Sealed {
         let credential = id(provider);
         let context = Context::material(&credential, name);
         let sealed = self.cluster.keyring().seal(&context, &Secret::from(text));
@@ -40,7 +45,7 @@ impl World {
     }
 
     /// A connector whose connections are the providers from 1 to `count`.
-    fn connections(&self, count: u128) {
+    pub(super) fn connections(&self, count: u128) {
         self.import(1..=count, Duration::ZERO);
     }
 
@@ -72,7 +77,7 @@ impl World {
         }));
     }
 
-    fn demand(&self, provider: u128) {
+    pub(super) fn demand(&self, provider: u128) {
         let credential = id(provider);
         let generation = self.cluster.state().credentials[&credential].generation;
         self.done(Command::MintOnDemand(MintOnDemand {

@@ -5,8 +5,8 @@ use tokio::time::sleep;
 
 use super::*;
 
-/// Enough credentials that some have to wait after the first 100.
-const CREDENTIALS: u128 = 160;
+/// Enough credentials that some have to wait after two bursts of 100.
+const CREDENTIALS: u128 = 240;
 
 /// Adds a second replica that owns one shard, but runs no actors.
 fn add_replica(world: &World) {
@@ -28,29 +28,118 @@ fn offered(world: &World) -> usize {
     credentials.filter(|c| c.failover.is_some()).count()
 }
 
-#[tokio::test(start_paused = true)]
-async fn an_expired_backlog_moves_slowly_and_only_while_the_breaker_is_open() {
-    let world = World::new([mints()]);
-    add_replica(&world);
+/// A replica whose breaker is open, while the tokens of all credentials have expired or are due.
+async fn blocked_replica(token_age: Duration) -> (World, Tree) {
+    let world = World::unchecked([mints()]);
     for provider in 1..=CREDENTIALS {
         world.grant(provider);
     }
-    sleep(2 * LIFETIME).await;
+    let tree = world.tree().await;
+    sleep(Duration::from_secs(60)).await;
+    assert_eq!(world.minter.orders().len() as u128, CREDENTIALS);
 
     world.minter.admit_mints(false);
+    sleep(token_age).await;
+    add_replica(&world);
+    sleep(Duration::from_secs(10)).await;
     world.minter.set_breaker_open(true);
-    let tree = world.tree().await;
-    sleep(Duration::from_millis(3_050)).await;
-    // The offers begin after one second: 100 at once, and then 10 per second.
-    assert_eq!(offered(&world), 120);
+    (world, tree)
+}
 
-    // The issuer has recovered, but the mints still wait for its rate limit.
+/// Lets the second replica mint one of its credentials.
+fn mint_elsewhere(world: &World) {
+    let state = world.cluster.state();
+    let mut credentials = state.credentials.values();
+    let credential = credentials.find(|c| c.shard == ShardId(0)).unwrap();
+    let ticket = TicketId(u128::from(state.meta.position.0));
+    world.done(Command::GrantTicket(GrantTicket {
+        credential: credential.id.clone(),
+        ticket,
+        owner: ReplicaId(2),
+        session: SessionId(2),
+        shard_epoch: state.shards[&ShardId(0)].epoch,
+        epoch: credential.refresh.as_ref().unwrap().epoch,
+        expected_generation: credential.generation,
+        expected_attempt: credential.attempt,
+        reason: Reason::Due,
+        budget_ms: 1_000,
+        derived: None,
+    }));
+
+    let token = world.sealed(credential.id.provider.0, "token", "minted");
+    let mint = SealedMint {
+        outputs: BTreeMap::from([(credential.id.key.clone(), token)]),
+        lifetime_ms: Some(millis(LIFETIME)),
+        new_material: BTreeMap::new(),
+        material_lifetimes_ms: BTreeMap::new(),
+        spent: None,
+        unused: None,
+        is_unchanged: false,
+        excess: None,
+        settings: Default::default(),
+        granted: None,
+    };
+    world.done(mint.commit(credential.id.clone(), ticket));
+}
+
+fn still_here(world: &World) -> usize {
+    let state = world.cluster.state();
+    state
+        .credentials
+        .values()
+        .filter(|c| c.shard != ShardId(0))
+        .count()
+}
+
+const DUE: Duration = Duration::from_secs(3_200);
+
+#[tokio::test(start_paused = true)]
+async fn only_scouts_move_while_no_replica_can_mint() {
+    let (world, tree) = blocked_replica(DUE).await;
+
+    // 100 at once, and then one every two seconds.
+    sleep(Duration::from_secs(21)).await;
+    assert_eq!(offered(&world), 110);
+    assert!(tree.shutdown(Duration::from_secs(60)).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn all_valid_tokens_move_once_another_replica_has_minted() {
+    let (world, tree) = blocked_replica(DUE).await;
+    sleep(Duration::from_secs(5)).await;
+    assert!(still_here(&world) > 40);
+
+    mint_elsewhere(&world);
+    sleep(Duration::from_millis(2_100)).await;
+    assert_eq!((still_here(&world), world.minter.probes()), (0, 1));
+    assert!(tree.shutdown(Duration::from_secs(60)).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn nothing_more_moves_if_this_replica_recovers_with_the_others() {
+    let (world, tree) = blocked_replica(DUE).await;
+    sleep(Duration::from_secs(5)).await;
+    let before = still_here(&world);
+
+    // Its probe succeeds, but the mints still wait for the issuer's rate limit.
+    mint_elsewhere(&world);
+    sleep(Duration::from_secs(1)).await;
     world.minter.set_breaker_open(false);
     sleep(Duration::from_secs(30)).await;
-    assert_eq!(offered(&world), 120);
+    assert_eq!(still_here(&world), before);
+    assert!(tree.shutdown(Duration::from_secs(60)).await);
+}
 
-    world.minter.set_breaker_open(true);
-    sleep(Duration::from_secs(5)).await;
-    assert!(offered(&world) > 120);
+#[tokio::test(start_paused = true)]
+async fn an_expired_backlog_moves_slowly_even_if_another_replica_can_mint() {
+    let (world, tree) = blocked_replica(2 * LIFETIME).await;
+    sleep(Duration::from_millis(1_500)).await;
+    assert_eq!(offered(&world), 100);
+
+    // After the wait for the probe: 100 at once, and then 10 per second.
+    let before = still_here(&world);
+    mint_elsewhere(&world);
+    sleep(Duration::from_millis(4_050)).await;
+    assert_eq!(before - still_here(&world), 120);
     assert!(tree.shutdown(Duration::from_secs(60)).await);
 }

@@ -5,6 +5,8 @@ mod connections;
 mod expiry;
 mod failover;
 mod open_work;
+mod priority;
+mod reschedule;
 
 use std::backtrace::Backtrace;
 use std::collections::BTreeMap;
@@ -88,6 +90,13 @@ impl World {
             clock,
             dir,
         }
+    }
+
+    /// Without the check of the invariants after each command, which is slow for a large state.
+    fn unchecked(scripts: impl IntoIterator<Item = Script>) -> Self {
+        let world = Self::new(scripts);
+        world.cluster.stop_checking();
+        world
     }
 
     async fn tree(&self) -> Tree {

@@ -10,6 +10,7 @@ mod link;
 pub mod view;
 
 use std::process::ExitCode;
+use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use clap::{Args, Subcommand};
@@ -28,6 +29,10 @@ use crate::common::{GetArgs, ListArgs, PAGE, all_pages};
 use crate::provider::calls::statics;
 use crate::provider::consent::ConsentArgs;
 use crate::provider::login::AppArgs;
+
+/// How often `update` asks how far its change has come, and how long it waits without progress.
+const RESCHEDULE_POLL_INTERVAL: Duration = Duration::from_millis(250);
+const RESCHEDULE_STALL_MAX: Duration = Duration::from_secs(30);
 
 pub const EXAMPLES: &str = "\
 Examples:
@@ -301,7 +306,10 @@ async fn update(args: UpdateArgs, client: &ClientContext) -> Result<()> {
     (request.expected_version, request.skip_check) = (args.if_version, args.no_check);
 
     let has_secret = !request.credentials.is_empty();
-    let answer = client.gateways.write(request).await?;
+    let mut answer = client.gateways.write(request).await?;
+    if let Some(connector) = &mut answer.connector {
+        follow_reschedule(connector, client).await;
+    }
     if has_secret
         && answer
             .connector
@@ -319,6 +327,43 @@ async fn update(args: UpdateArgs, client: &ClientContext) -> Result<()> {
         format!("connector {name} updated")
     };
     client.out.report(&done, &answer)
+}
+
+/// Waits until a change has reached all connections of `connector`, and keeps that up to date. The
+/// change is stored and the cluster finishes it by itself, so an error ends only the wait.
+async fn follow_reschedule(connector: &mut v1::Connector, client: &ClientContext) {
+    let mut line = ProgressLine::default();
+    let mut progressed_at = Instant::now();
+    while let Some(left) = connector.connections_to_reschedule {
+        if progressed_at.elapsed() > RESCHEDULE_STALL_MAX {
+            drop(line);
+            return note(&format!(
+                "warning: the change has yet to reach {left} connections; the cluster continues with them"
+            ));
+        }
+        let total = connector.connections;
+        line.bar(
+            "connections",
+            total.saturating_sub(left) as usize,
+            total as usize,
+        );
+        tokio::time::sleep(RESCHEDULE_POLL_INTERVAL).await;
+
+        // Another replica may respond, which must not report the state before the change.
+        let request = v1::GetConnectorRequest {
+            workspace: connector.workspace.clone(),
+            name: connector.name.clone(),
+            consistent: true,
+        };
+        if let Ok(response) = client.gateways.read(request).await
+            && let Some(current) = response.connector
+        {
+            if current.connections_to_reschedule != Some(left) {
+                progressed_at = Instant::now();
+            }
+            *connector = current;
+        }
+    }
 }
 
 async fn delete(

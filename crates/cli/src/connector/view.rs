@@ -88,6 +88,12 @@ impl Render for v1::Connector {
         if self.change_pending {
             fields.push(("change", Cell::new("pending", Tone::Warn)));
         }
+        if let Some(left) = self.connections_to_reschedule {
+            fields.push((
+                "rescheduling",
+                format!("{left} connections are left").into(),
+            ));
+        }
         if !self.rejected_change.is_empty() {
             fields.push((
                 "rejected change",

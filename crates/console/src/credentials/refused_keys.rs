@@ -33,10 +33,10 @@ pub(crate) fn warning(
     ))
 }
 
-/// The warnings in the workspaces that the user may read. Scans all credentials.
+/// The warnings in the workspaces that the user may read.
 pub(super) fn notices(visit: &Visit) -> Vec<Notice> {
     let state = visit.view.state();
-    let refused = state.credentials.values().filter(|credential| {
+    let refused = state.credentials_of_named_providers().filter(|credential| {
         credential.has_key_warning()
             && visit
                 .caller

@@ -111,7 +111,7 @@ impl Filter {
         let mut readable: BTreeMap<&Workspace, bool> = BTreeMap::new();
         let mut counts = BTreeMap::new();
         let (mut problems, mut matches) = (0, Vec::new());
-        for credential in state.credentials.values() {
+        for credential in state.credentials_of_named_providers() {
             let workspace = &credential.workspace;
             let may_read = readable.entry(workspace);
             let may_read = *may_read.or_insert_with(|| caller.may(READ, Some(workspace)));
@@ -310,9 +310,12 @@ mod tests {
             failover: None,
             touched: Position(1),
         };
-        state.providers.insert(id, Arc::new(provider));
+        let record = evermint_core::encoding::encode(&provider);
+        state
+            .load(&evermint_core::record::Key::Provider(id), &record)
+            .unwrap();
         let id = credential.id.clone();
-        state.credentials.insert(id, Arc::new(credential));
+        state.set_credential(&id, Some(Arc::new(credential)));
     }
 
     fn names(found: &SearchResult) -> Vec<&str> {

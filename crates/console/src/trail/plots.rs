@@ -148,7 +148,10 @@ fn mints(state: &State, now: UnixMs, (period, length, step): (&str, u64, u64)) -
 /// The chart of the remaining lifetimes of the tokens that the user may see.
 fn expiry(visit: &Visit, state: &State, now: UnixMs) -> Chart {
     let (mut counts, mut readable) = ([0_u64; CLASSES.len()], BTreeMap::new());
-    for credential in state.credentials.values() {
+    let credentials = state
+        .credentials_of_named_providers()
+        .chain(state.connections_expiring(now..=UnixMs(u64::MAX)));
+    for credential in credentials {
         let workspace = &credential.workspace;
         let may = || {
             visit

@@ -119,6 +119,7 @@ pub(super) fn in_command(state: &State, command: &Command) -> Option<Involved> {
         | Command::PassCredential(_)
         | Command::MintOnDemand(_)
         | Command::DropExpiredTokens(_)
+        | Command::RescheduleConnections(_)
         | Command::AdvanceLogin(_)
         | Command::UseAssertion(_)
         | Command::ClaimIdempotencyKey(_)

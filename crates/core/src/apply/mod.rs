@@ -213,6 +213,7 @@ fn is_idempotent(command: &Command) -> bool {
             | Command::MintEarly(_)
             | Command::MintOnDemand(_)
             | Command::DropExpiredTokens(_)
+            | Command::RescheduleConnections(_)
             | Command::ExpireSandboxes(_)
             | Command::AssignShards(_)
             | Command::RegisterReplica(_)
@@ -295,6 +296,7 @@ impl Tx<'_> {
             Command::DeleteConnection(c) => self.delete_connection(c),
             Command::MintOnDemand(c) => self.mint_on_demand(c),
             Command::DropExpiredTokens(c) => self.drop_expired_tokens(c),
+            Command::RescheduleConnections(c) => self.continue_reschedule(c.connector),
             Command::CreateLogin(c) => self.create_login(c),
             Command::AdvanceLogin(c) => self.advance_login(c),
             Command::GrantTicket(c) => self.grant_ticket(c),
@@ -398,11 +400,12 @@ impl Tx<'_> {
         }
 
         self.touched.insert(Key::Credential(id.clone()));
-        self.state.tickets.update(&credential);
         let credential = Arc::new(credential);
-        let previous = self.state.credentials.insert(id, Arc::clone(&credential));
+        let previous = self
+            .state
+            .set_credential(&id, Some(Arc::clone(&credential)));
 
-        self.index_tokens(previous.as_deref(), Some(&credential));
+        self.retire_tokens(previous.as_deref(), Some(&credential));
         self.store_webhook_events(previous.as_deref(), Some(&credential));
         self.propagate_to_family(previous.as_deref(), &credential);
         self.track_replaced(previous.as_deref(), Some(&credential));
@@ -412,10 +415,9 @@ impl Tx<'_> {
     /// are derived from it are removed too.
     fn remove_credential(&mut self, id: &CredentialId) {
         self.touched.insert(Key::Credential(id.clone()));
-        self.state.tickets.remove(id);
-        let previous = self.state.credentials.remove(id);
+        let previous = self.state.set_credential(id, None);
 
-        self.index_tokens(previous.as_deref(), None);
+        self.retire_tokens(previous.as_deref(), None);
         self.store_webhook_events(previous.as_deref(), None);
         self.track_replaced(previous.as_deref(), None);
 

@@ -294,12 +294,9 @@ impl Tx<'_> {
         Ok(())
     }
 
-    /// Updates the index of known refresh tokens for the change of a credential from `old` to
-    /// `new`; `None` means that it does not exist. The tokens of a deleted refresh are remembered
-    /// as retired.
-    pub(super) fn index_tokens(&mut self, old: Option<&Credential>, new: Option<&Credential>) {
-        self.state.spent.update(old, new);
-
+    /// Remembers the refresh tokens of a deleted refresh, when a credential changes from `old` to
+    /// `new`. `None` means that it does not exist.
+    pub(super) fn retire_tokens(&mut self, old: Option<&Credential>, new: Option<&Credential>) {
         let Some(old) = old else { return };
         let Some(retired) = self.retired_tokens(old, new) else {
             return;

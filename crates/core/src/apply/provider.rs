@@ -341,6 +341,7 @@ impl Tx<'_> {
         self.state
             .provider_names
             .remove(&(provider.workspace.clone(), provider.name.clone()));
+        self.state.named_provider_ids.remove(&id);
         self.state.providers.remove(&id);
         self.audit_involving(
             Involved::from_provider(&provider),

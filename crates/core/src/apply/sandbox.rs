@@ -123,6 +123,9 @@ impl Tx<'_> {
         let (workspace, name) = (sandbox.workspace.clone(), sandbox.name.clone());
         self.audit_sandbox(command, &sandbox);
         self.state.sandbox_names.remove(&(workspace, name));
+        if let Some(user) = &sandbox.user {
+            self.state.sandboxes_by_user.remove(&(user.clone(), id));
+        }
 
         for (provider, attachment) in &sandbox.attachments {
             self.release_attachment(*provider, attachment, sandbox.token_epoch);

@@ -191,10 +191,10 @@ impl Tx<'_> {
     pub(super) fn announce_ends(&mut self, command: &AnnounceEnds) -> Outcome {
         let (mut webhook, now) = (self.webhook(command.id)?, self.stamp.at);
         if webhook.wants(EventType::EndsSoon) {
-            for credential in self.state.credentials.clone().values() {
-                if webhook.awaits_end_of(credential, now) {
-                    self.add_event(&mut webhook, EventType::EndsSoon, credential);
-                }
+            let mut ending: Vec<_> = webhook.unannounced_ends(self.state, now).cloned().collect();
+            ending.sort_by(|a, b| a.id.cmp(&b.id));
+            for credential in &ending {
+                self.add_event(&mut webhook, EventType::EndsSoon, credential);
             }
             webhook.announced_at = now;
         }

@@ -82,6 +82,12 @@ pub struct DropExpiredTokens {
     pub credentials: Vec<CredentialId>,
 }
 
+/// Applies a connector's [`Reschedule`](crate::connector::Reschedule) to its next connections.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RescheduleConnections {
+    pub connector: ProviderId,
+}
+
 /// Stores a new login link, and removes expired logins.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CreateLogin {

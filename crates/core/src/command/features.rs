@@ -29,6 +29,7 @@ impl Command {
             Self::AmendConnector(c) => {
                 new_refreshes_level(&c.update.template).max(Feature::PendingAmendments.level())
             }
+            Self::RescheduleConnections(_) => Feature::BatchedReschedules.level(),
             Self::DropFailedLogin(_) => Feature::ConnectionCleanup.level(),
             Self::ChangeIssuer(_) => Feature::Identities.level(),
             Self::RenewRevocation(_) => Feature::RevocationRetries.level(),

@@ -97,6 +97,7 @@ pub enum Command {
     DeleteConnection(DeleteConnection),
     MintOnDemand(MintOnDemand),
     DropExpiredTokens(DropExpiredTokens),
+    RescheduleConnections(RescheduleConnections),
     CreateLogin(Box<CreateLogin>),
     AdvanceLogin(AdvanceLogin),
 

@@ -157,7 +157,8 @@ pub struct Refresh {
     /// Set if the refresh is a connector's template or a user's connection.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub usage: Option<Box<Usage>>,
-    /// Whether a reader is waiting for the next mint: that of a connection, or a retry.
+    /// Whether a reader has asked for the next mint: that of a connection, or a retry. That reader
+    /// may have left since; see [`priority`](crate::priority).
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub is_wanted: bool,
     /// Whether it is a derived credential that no client or unexpired sandbox uses. It is not
@@ -513,7 +514,9 @@ impl Health {
 
 /// Status values of a refresh. `Expired` is not stored; it is shown instead of others when the
 /// value has expired.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, strum::IntoStaticStr)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, strum::IntoStaticStr,
+)]
 #[strum(serialize_all = "kebab-case")]
 pub enum Verdict {
     /// Configured, but not minted yet.

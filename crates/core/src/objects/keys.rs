@@ -141,14 +141,22 @@ pub fn newest(state: &State) -> Option<(DataKeyId, &WrappedKey)> {
 }
 
 /// Returns all sealed values of the state.
+pub fn sealed(state: &State) -> impl Iterator<Item = (Place, &Sealed)> {
+    let in_credentials = state.credentials.values();
+    in_credentials
+        .flat_map(|credential| sealed_in_credential(credential))
+        .chain(sealed_outside_credentials(state))
+}
+
+/// Returns the sealed values in other records than credentials.
 ///
 /// `State` and the larger types below it, such as `Credential` and `Refresh`, are destructured by
 /// name, so a new field in them does not compile before somebody has decided here whether it
 /// contains a sealed value. Other types, such as an amendment or a key of the issuer, are only read
 /// by field: a new sealed field in those has to be added here without the compiler's help.
-pub fn sealed(state: &State) -> impl Iterator<Item = (Place, &Sealed)> {
+pub fn sealed_outside_credentials(state: &State) -> impl Iterator<Item = (Place, &Sealed)> {
     let State {
-        credentials,
+        credentials: _,
         signing_keys,
         issuer,
         webhooks,
@@ -173,6 +181,9 @@ pub fn sealed(state: &State) -> impl Iterator<Item = (Place, &Sealed)> {
         logins: _,
         connections: _,
         provider_names: _,
+        named_provider_ids: _,
+        index: _,
+        sandboxes_by_user: _,
         sandbox_names: _,
         answer_order: _,
         tickets: _,
@@ -181,20 +192,19 @@ pub fn sealed(state: &State) -> impl Iterator<Item = (Place, &Sealed)> {
         routine_records: _,
     } = state;
 
-    let credentials = credentials.values().flat_map(|c| sealed_in_credential(c));
     let issuer_keys = issuer.iter().flat_map(|issuer| &issuer.keys);
     let signing = signing_keys.values().map(|key| sealed_in_signing_key(key));
     let cluster_ca = cluster_ca.iter().flat_map(|a| sealed_in_cluster_ca(a));
     let revocations = revocations.values().flat_map(|r| sealed_in_revocation(r));
-    credentials
-        .chain(signing)
+    signing
         .chain(issuer_keys.map(|key| (Place::IssuerKey(key.id), &key.private)))
         .chain(webhooks.all.values().flat_map(|w| sealed_in_webhook(w)))
         .chain(cluster_ca)
         .chain(revocations)
 }
 
-fn sealed_in_credential(credential: &Credential) -> impl Iterator<Item = (Place, &Sealed)> {
+/// Returns the sealed values of one credential.
+pub fn sealed_in_credential(credential: &Credential) -> impl Iterator<Item = (Place, &Sealed)> {
     let Credential {
         id,
         value,
@@ -450,7 +460,13 @@ fn sealed_in_revocation(revocation: &Revocation) -> impl Iterator<Item = (Place,
 /// The number of sealed values for each data key.
 pub fn sealed_under(state: &State) -> BTreeMap<DataKeyId, usize> {
     let mut counts: BTreeMap<_, _> = state.data_keys.keys().map(|id| (*id, 0)).collect();
-    for (_, sealed) in sealed(state) {
+    counts.extend(state.connection_secrets_by_key());
+
+    let others = state
+        .credentials_of_named_providers()
+        .flat_map(|credential| sealed_in_credential(credential))
+        .chain(sealed_outside_credentials(state));
+    for (_, sealed) in others {
         *counts.entry(sealed.key).or_default() += 1;
     }
     counts

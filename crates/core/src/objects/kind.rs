@@ -87,36 +87,27 @@ impl Credential {
 impl State {
     /// The providers that are neither connectors nor connections.
     pub fn plain_providers(&self) -> impl Iterator<Item = &Arc<Provider>> {
-        self.providers.values().filter(|p| p.is_plain())
+        self.named_providers().filter(|p| p.is_plain())
     }
 
     /// The connectors of all workspaces.
     pub fn connectors(&self) -> impl Iterator<Item = &Arc<Provider>> {
-        self.providers.values().filter(|p| p.is_connector())
+        self.named_providers().filter(|p| p.is_connector())
     }
 
     /// Plain providers and connectors: what has a name of its own, and can be attached.
     pub fn named_providers(&self) -> impl Iterator<Item = &Arc<Provider>> {
-        self.providers.values().filter(|p| match p.record_kind() {
-            ProviderKind::Plain | ProviderKind::Connector(_) => true,
-            ProviderKind::Connection(_) => false,
-        })
-    }
-
-    /// The connections of all connectors.
-    pub fn all_connections(&self) -> impl Iterator<Item = &Arc<Provider>> {
-        let all = self.providers.values();
-        all.filter(|p| matches!(p.record_kind(), ProviderKind::Connection(_)))
+        let ids = self.named_provider_ids.iter();
+        ids.filter_map(|id| self.providers.get(id))
     }
 
     /// The derived credentials that sandboxes and clients use.
     pub fn derived_credentials(&self) -> impl Iterator<Item = &Arc<Credential>> {
-        self.credentials
-            .values()
+        self.credentials_of_named_providers()
             .filter(|c| c.is_derived() && !c.is_unused())
     }
 
-    /// The credentials of all connections.
+    /// The credentials of all connections. There can be a million.
     pub fn connection_credentials(&self) -> impl Iterator<Item = &Arc<Credential>> {
         self.credentials.values().filter(|c| c.is_connection())
     }

@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 use crate::credential::RefreshConfig;
 use crate::granted::{Granted, ReportedAccount};
 use crate::id::{CredentialId, CredentialKey, TicketId};
+use crate::priority::Priority;
 use crate::requester::Requester;
 use crate::secret::{Sealed, Secret};
 use crate::spent::Fingerprint;
@@ -34,17 +35,25 @@ pub struct DueMint<'a> {
     /// The workspace and the OAuth app of the mint. Workspaces take turns in the queue, and both
     /// decide which circuit breakers apply.
     pub requester: &'a Requester,
-    /// Whether nobody waits for the token. Such mints use only the part of the issuer's limits that
-    /// other mints leave.
-    pub is_keep_alive: bool,
-    /// When the new token is needed. The most urgent mint of a workspace is first.
+    /// Orders the mints of a workspace.
+    pub priority: Priority,
+    /// When the new token is needed. It orders the mints that have the same priority.
     pub needed_by: UnixMs,
     /// Whether this is the first attempt. It does not wait for an issuer that does not answer: its
     /// failure tells the operator why there is no token.
     pub is_first: bool,
-    /// Whether a person has just asked for this mint, or a reader waits for the network to return.
-    /// It probes a failing issuer without waiting for the circuit breaker.
+    /// Whether a person has just asked for this mint. It probes a failing issuer without waiting
+    /// for the circuit breaker.
     pub is_attended: bool,
+}
+
+/// Why a replica holds back its requests to an issuer.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Outage {
+    /// The reason in one line.
+    pub cause: String,
+    /// Whether only the requests of the mint's OAuth app are known to fail.
+    pub is_of_one_app: bool,
 }
 
 /// The right to send one request to an issuer, within the issuer's limits. Dropping it returns the

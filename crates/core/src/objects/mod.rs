@@ -12,6 +12,7 @@ pub mod credential;
 pub mod granted;
 pub mod idempotency;
 pub mod identity;
+pub(crate) mod indexes;
 pub mod involved;
 pub mod key_server;
 pub mod keys;

@@ -27,14 +27,15 @@ use crate::clock_changes::ClockChanges;
 use crate::cluster_ca::{ClusterCa, JoinToken, JoinTokenId};
 use crate::cluster_issuer::ClusterIssuer;
 use crate::command::outcome::Answer;
-use crate::connector::UserId;
 use crate::connector::login::{Login, LoginId};
+use crate::connector::{Reschedule, UserId};
 use crate::credential::Credential;
 use crate::id::{
     ClientId, CredentialId, CredentialKey, InstallationId, Name, Position, ProfileId, ProviderId,
     ReplicaId, RequestId, SandboxId, ShardId, SigningKeyId, Workspace,
 };
 use crate::idempotency::IdempotencyKeys;
+use crate::indexes::CredentialIndex;
 use crate::lineage::Lineage;
 use crate::placement::Assignment;
 use crate::profile::{CustomProfile, Scope};
@@ -103,6 +104,9 @@ pub struct State {
 
     // Indexes, calculated from the maps above and never stored.
     pub(crate) provider_names: OrdMap<(Workspace, Name), ProviderId>,
+    pub(crate) named_provider_ids: OrdSet<ProviderId>,
+    pub(crate) index: CredentialIndex,
+    pub(crate) sandboxes_by_user: OrdSet<(UserId, SandboxId)>,
     pub(crate) connections: OrdMap<(ProviderId, UserId), ProviderId>,
     pub(crate) sandbox_names: OrdMap<(Workspace, Name), SandboxId>,
     pub(crate) answer_order: OrdMap<Position, RequestId>,
@@ -164,6 +168,9 @@ pub struct Meta {
     /// The leaders that wrote this state.
     #[serde(default, skip_serializing_if = "encoding::is_default")]
     pub lineage: Lineage,
+    /// The changes of connectors that have not reached all of their connections yet.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub reschedules: BTreeMap<ProviderId, Reschedule>,
     /// `None` before the bootstrap.
     pub settings: Option<Settings>,
     /// A field that only the simulated next version has, for upgrade tests.
@@ -193,6 +200,7 @@ impl Default for Meta {
             grouped_since: None,
             secret_salt: Default::default(),
             lineage: Lineage::default(),
+            reschedules: BTreeMap::new(),
             settings: None,
             #[cfg(feature = "next-version")]
             next: None,
@@ -416,6 +424,7 @@ impl State {
         } else if self.provider_names.get(&name) != Some(&id) {
             self.unindex_provider_name(id);
             self.provider_names.insert(name, id);
+            self.named_provider_ids.insert(id);
         }
 
         put(&mut self.providers, id, provider);
@@ -437,6 +446,9 @@ impl State {
     pub(crate) fn put_sandbox(&mut self, id: SandboxId, sandbox: Sandbox) {
         let name = (sandbox.workspace.clone(), sandbox.name.clone());
         self.sandbox_names.insert(name, id);
+        if let Some(user) = &sandbox.user {
+            self.sandboxes_by_user.insert((user.clone(), id));
+        }
         put(&mut self.sandboxes, id, sandbox);
     }
 
@@ -550,7 +562,7 @@ impl State {
             Key::Replica(id) => put(&mut self.replicas, *id, read(key, bytes)?),
             Key::Shard(id) => put(&mut self.shards, *id, read(key, bytes)?),
             Key::Provider(id) => self.put_provider(*id, read(key, bytes)?),
-            Key::Credential(id) => self.load_credential(id, read(key, bytes)?),
+            Key::Credential(id) => drop(self.set_credential(id, Some(Arc::new(read(key, bytes)?)))),
             Key::Route(workspace, name) => {
                 let id = (workspace.clone(), name.clone());
                 put(&mut self.routes, id, read(key, bytes)?);
@@ -587,24 +599,56 @@ impl State {
         Ok(())
     }
 
-    /// Adds a stored credential, and rebuilds its entries in the indexes.
-    fn load_credential(&mut self, id: &CredentialId, credential: Credential) {
-        self.tickets.update(&credential);
-        let previous = self.credentials.get(id).map(Arc::as_ref);
-        self.spent.update(previous, Some(&credential));
-        self.credentials.insert(id.clone(), Arc::new(credential));
+    /// Stores a credential, or with `None` removes it, and updates the indexes. Returns the previous
+    /// version.
+    pub fn set_credential(
+        &mut self,
+        id: &CredentialId,
+        credential: Option<Arc<Credential>>,
+    ) -> Option<Arc<Credential>> {
+        let previous = match &credential {
+            Some(credential) => {
+                self.tickets.update(credential);
+                self.credentials.insert(id.clone(), Arc::clone(credential))
+            }
+            None => {
+                self.tickets.remove(id);
+                self.credentials.remove(id)
+            }
+        };
+
+        self.spent
+            .update(previous.as_deref(), credential.as_deref());
+        self.index
+            .update(previous.as_deref(), credential.as_deref());
+        previous
     }
 
     /// A hash of all records. Equal states have equal hashes.
     pub fn hash(&self) -> u64 {
-        let mut hasher = Xxh3::new();
+        let mut hasher = StateHasher::default();
         for (key, bytes) in self.records() {
-            let key = key.to_bytes();
-            hasher.update(&(key.len() as u64).to_be_bytes());
-            hasher.update(&key);
-            hasher.update(&(bytes.len() as u64).to_be_bytes());
-            hasher.update(&bytes);
+            hasher.add(&key.to_bytes(), &bytes);
         }
-        hasher.digest()
+        hasher.finish()
+    }
+}
+
+/// Calculates [`State::hash`] from the encoded records, which have to come in order.
+#[derive(Default)]
+pub struct StateHasher(Xxh3);
+
+impl StateHasher {
+    /// Adds the next record.
+    pub fn add(&mut self, key: &[u8], value: &[u8]) {
+        for part in [key, value] {
+            self.0.update(&(part.len() as u64).to_be_bytes());
+            self.0.update(part);
+        }
+    }
+
+    /// The hash of the records so far.
+    pub fn finish(&self) -> u64 {
+        self.0.digest()
     }
 }

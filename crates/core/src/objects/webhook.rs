@@ -119,6 +119,20 @@ impl Webhook {
             && ends_soon(credential, now)
             && !ends_soon(credential, self.announced_at)
     }
+
+    /// The credentials whose end it [awaits](Self::awaits_end_of).
+    pub fn unannounced_ends<'a>(
+        &'a self,
+        state: &'a crate::state::State,
+        now: UnixMs,
+    ) -> impl Iterator<Item = &'a Arc<Credential>> {
+        let newly_near =
+            self.announced_at + material_expiry::URGENT..=now + material_expiry::URGENT;
+        state
+            .credentials_of_named_providers()
+            .chain(state.connections_ending(newly_near))
+            .filter(move |credential| self.awaits_end_of(credential, now))
+    }
 }
 
 /// The state of the deliveries to one receiver.

@@ -85,12 +85,6 @@ impl Refresh {
         let is_refused = self.health.is_final || self.refused_since().is_some();
         is_refused && self.health.verdict == Verdict::NeedsReauthorization && !self.is_restored()
     }
-
-    /// Whether a reader is waiting for the retry of a mint that could not reach the issuer.
-    pub fn is_awaited_while_unreachable(&self) -> bool {
-        let cause = self.backoff.as_ref().map(|backoff| backoff.cause);
-        self.is_wanted && cause == Some(BackoffCause::Unreachable)
-    }
 }
 
 impl Credential {

@@ -292,7 +292,7 @@ pub(crate) fn ticket_holder<'a>(state: &'a State, id: &CredentialId) -> Option<&
 }
 
 /// The number of running or in-doubt mints whose responses can reach the cluster only through
-/// `replica`. This scans all credentials.
+/// `replica`.
 pub fn answers_owed(state: &State, replica: ReplicaId) -> usize {
     let is_owed = |credential: &Credential| {
         let awaited = credential.doubt();
@@ -300,7 +300,13 @@ pub fn answers_owed(state: &State, replica: ReplicaId) -> usize {
         let tickets = [credential.ticket(), awaited.map(|doubt| &doubt.ticket)];
         tickets.into_iter().flatten().any(|t| t.owner == replica)
     };
-    state.credentials.values().filter(|c| is_owed(c)).count()
+
+    // During a trial, a credential can have both a ticket and a doubt.
+    let only_in_doubt = state
+        .credentials_in_doubt()
+        .filter(|c| c.ticket().is_none());
+    let open = state.ticketed().chain(only_in_doubt);
+    open.filter(|credential| is_owed(credential)).count()
 }
 
 /// The issue time and expiry of the credential's value; `None` if it has no value, or the value

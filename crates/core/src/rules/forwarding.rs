@@ -84,6 +84,7 @@ fn allowed_sender(command: &Command) -> AllowedSender<'_> {
         | Command::DropExpiredTokens(_)
         | Command::AdvanceLogin(_)
         | Command::ExpireSandboxes(_)
+        | Command::RescheduleConnections(_)
         | Command::SettleRevocation(_)
         | Command::RenewRevocation(_)
         | Command::ClaimIdempotencyKey(_)

@@ -17,6 +17,7 @@ pub mod invariant;
 pub mod lineage;
 pub mod material_expiry;
 pub mod placement;
+pub mod priority;
 pub mod refresh;
 pub mod refused_key;
 pub mod refused_token;

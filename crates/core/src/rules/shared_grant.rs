@@ -67,12 +67,7 @@ impl State {
         // connections at any connector.
         let indexed = marks(work.account.as_deref(), work.token)
             .flat_map(|mark| self.spent.holders.range((mark, 0)..=(mark, u32::MAX)))
-            .flat_map(|((_, prefix), _)| {
-                // The index has only the prefix of a provider's id, so take all that match.
-                let first = u128::from(*prefix) << ID_SUFFIX_BITS;
-                self.providers
-                    .range(ProviderId(first)..=ProviderId(first | ((1 << ID_SUFFIX_BITS) - 1)))
-            })
+            .flat_map(|((_, prefix), _)| self.providers.range(ids_with_prefix(*prefix)))
             .map(|(_, provider)| provider);
         let of_same_user = revocation.user.iter().flat_map(|user| {
             self.provider_names
@@ -141,10 +136,21 @@ pub(crate) fn index_entries(credential: Option<&Credential>) -> Vec<(u32, u32)> 
         .refresh
         .as_ref()
         .and_then(|refresh| refresh.account());
-    let prefix = (credential.id.provider.0 >> ID_SUFFIX_BITS) as u32;
+    let prefix = id_prefix(credential.id.provider);
     marks(account, credential.non_rotating_token())
         .map(|mark| (mark, prefix))
         .collect()
+}
+
+/// The part of a provider's id that the indexes of tokens store.
+pub(crate) fn id_prefix(id: ProviderId) -> u32 {
+    (id.0 >> ID_SUFFIX_BITS) as u32
+}
+
+/// All ids that have this [`id_prefix`].
+pub(crate) fn ids_with_prefix(prefix: u32) -> std::ops::RangeInclusive<ProviderId> {
+    let first = u128::from(prefix) << ID_SUFFIX_BITS;
+    ProviderId(first)..=ProviderId(first | ((1 << ID_SUFFIX_BITS) - 1))
 }
 
 fn marks(account: Option<&str>, token: Option<Fingerprint>) -> impl Iterator<Item = u32> {

@@ -6,6 +6,7 @@
 //! therefore recognizes such a token when an operator enters it again, in any workspace. The tokens
 //! of a deleted refresh are kept for a while as *retired* tokens.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,6 +18,7 @@ use crate::connector::UserId;
 use crate::credential::{Credential, RefreshConfig, Verdict};
 use crate::id::ProviderId;
 use crate::id::{CredentialId, Workspace};
+use crate::indexes::recount;
 use crate::shared_grant;
 use crate::state::State;
 use crate::strategy::ReplayPolicy;
@@ -153,12 +155,14 @@ pub enum KnownToken<'s> {
     DeletedFrom(&'s Workspace),
 }
 
-/// An index of all known tokens, which rules out an unknown token without scanning the credentials.
+/// An index of all known tokens, which finds their holders without scanning the credentials.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SpentIndex {
-    /// Counts the tokens by the upper half of their [`index_key`], to save memory. A match can
-    /// therefore be a false positive.
-    tokens: OrdMap<u32, u32>,
+    /// Counts the tokens of credentials by the upper half of their [`index_key`] and the prefix of
+    /// their provider's id. That saves memory, but a match has to be checked at the credential.
+    tokens: OrdMap<(u32, u32), u32>,
+    /// Counts the tokens in `retired` by the upper half of their key.
+    retired_tokens: OrdMap<u32, u32>,
     /// Counts the holders by token endpoint and workspace.
     workspaces: OrdMap<(u64, Option<Workspace>), u32>,
     /// Finds the holders of an account or a token; see [`shared_grant::index_entries`].
@@ -172,9 +176,12 @@ impl SpentIndex {
     /// Updates the indices for the change of a credential from `old` to `new`.
     pub(crate) fn update(&mut self, old: Option<&Credential>, new: Option<&Credential>) {
         let keys = |credential: Option<&Credential>| {
-            let known = credential.into_iter().flat_map(tokens);
-            known
-                .map(|(token, config)| upper_half(index_key(token, config)))
+            let Some(credential) = credential else {
+                return Vec::new();
+            };
+            let holder = shared_grant::id_prefix(credential.id.provider);
+            tokens(credential)
+                .map(|(token, config)| (upper_half(index_key(token, config)), holder))
                 .collect()
         };
         let issuer_and_workspace = |credential: &Credential| {
@@ -204,9 +211,21 @@ impl SpentIndex {
             let places = record.iter().map(|r| (r.issuer, Some(r.workspace.clone())));
             (keys.collect(), places.collect())
         });
-        recount(&mut self.tokens, old_keys, keys);
+        recount(&mut self.retired_tokens, old_keys, keys);
         recount(&mut self.workspaces, old_places, places);
         self.retired.extend(new.map(|new| (id, new)));
+    }
+
+    /// Whether `retired` may contain this key.
+    fn may_be_retired(&self, key: u64) -> bool {
+        self.retired_tokens.contains_key(&upper_half(key))
+    }
+
+    /// The prefixes of the ids of the providers that may have the token with this key.
+    fn possible_holders(&self, key: u64) -> impl Iterator<Item = u32> {
+        let half = upper_half(key);
+        let entries = self.tokens.range((half, 0)..=(half, u32::MAX));
+        entries.map(|((_, prefix), _)| *prefix)
     }
 
     /// The workspaces with tokens of this token endpoint. Fingerprints from below feature level 4
@@ -229,7 +248,7 @@ impl State {
         let keys = fingerprints
             .iter()
             .map(|token| disconnect_key(*token, connector, user));
-        keys.filter(|key| self.spent.tokens.contains_key(&upper_half(*key)))
+        keys.filter(|key| self.spent.may_be_retired(*key))
             .any(|key| {
                 let mut retired = self.spent.retired.iter();
                 retired.any(|((until, _), tokens)| {
@@ -240,22 +259,29 @@ impl State {
 
     /// Finds who, other than `except`, has or had the token with these fingerprints, for the client
     /// and the token endpoint of `config`. Returns `None` if `config` says that tokens are
-    /// reusable. A match in the index leads to a scan of all credentials.
+    /// reusable.
     pub fn find_known_token(
         &self,
         fingerprints: &[Fingerprint],
         config: &RefreshConfig,
         except: &CredentialId,
     ) -> Option<KnownToken<'_>> {
-        let keys = fingerprints.iter().map(|token| index_key(*token, config));
-        let keys: Vec<_> = keys
-            .filter(|key| self.spent.tokens.contains_key(&upper_half(*key)))
-            .collect();
-        if keys.is_empty() || config.replay == ReplayPolicy::Safe {
+        if config.replay == ReplayPolicy::Safe {
             return None;
         }
 
-        let mut others = self.credentials.values().filter(|c| c.id != *except);
+        let keys: Vec<_> = fingerprints
+            .iter()
+            .map(|token| index_key(*token, config))
+            .collect();
+        let prefixes: BTreeSet<_> = keys
+            .iter()
+            .flat_map(|key| self.spent.possible_holders(*key))
+            .collect();
+        let mut others = prefixes
+            .into_iter()
+            .flat_map(|prefix| self.credentials_in_range(shared_grant::ids_with_prefix(prefix)))
+            .filter(|credential| credential.id != *except);
         let live = others.find_map(|other| {
             let (token, _) =
                 tokens(other).find(|(token, config)| keys.contains(&index_key(*token, config)))?;
@@ -272,6 +298,9 @@ impl State {
         });
 
         live.or_else(|| {
+            if !keys.iter().any(|key| self.spent.may_be_retired(*key)) {
+                return None;
+            }
             let mut retired = self
                 .spent
                 .retired
@@ -297,21 +326,6 @@ fn tokens(credential: &Credential) -> impl Iterator<Item = (Fingerprint, &Refres
             .map(|token| (*token, &*refresh.config))
             .chain(on_trial)
     })
-}
-
-/// Decrements the counts of the keys in `old`, and increments those in `new`. Keys in both are
-/// skipped, because each write copies a part of the persistent map.
-fn recount<K: Ord + Clone>(counts: &mut OrdMap<K, u32>, old: Vec<K>, mut new: Vec<K>) {
-    for key in old {
-        if let Some(at) = new.iter().position(|other| *other == key) {
-            new.remove(at);
-        } else if let Some(count @ 2..) = counts.remove(&key) {
-            counts.insert(key, count - 1);
-        }
-    }
-    for key in new {
-        *counts.entry(key).or_default() += 1;
-    }
 }
 
 /// Identifies a token together with the user who had it. It is stored in [`RetiredTokens`].

@@ -191,6 +191,8 @@ pub enum Feature {
     BatchedReschedules,
     /// Providers and credentials are stored and sent in compressed groups.
     PackedRecords,
+    /// Gateways tell the owner of a credential which readers are still waiting for it.
+    AnnouncedReaders,
 }
 
 impl Feature {
@@ -257,7 +259,8 @@ impl Feature {
             Self::RoutineUserKeys
             | Self::AzureClouds
             | Self::BatchedReschedules
-            | Self::PackedRecords => LEVEL_11,
+            | Self::PackedRecords
+            | Self::AnnouncedReaders => LEVEL_11,
         }
     }
 }

@@ -411,6 +411,13 @@ pub struct CredentialId {
 }
 
 impl CredentialId {
+    /// An id that no credential has, and that sorts directly before those of `provider`.
+    pub(crate) fn before_all_of(provider: ProviderId) -> Self {
+        static EMPTY: LazyLock<CredentialKey> = LazyLock::new(|| CredentialKey("".into()));
+        let key = EMPTY.clone();
+        Self { provider, key }
+    }
+
     /// The credential `key` of the same provider.
     pub fn with_key(&self, key: CredentialKey) -> Self {
         Self {

@@ -23,6 +23,7 @@ use evermint_core::version::FEATURE_LEVEL;
 use crate::support::*;
 
 mod amendments;
+mod reschedule;
 mod revoking;
 mod sharing;
 mod user_keys;

@@ -41,11 +41,11 @@ pub(crate) fn check(bounds: &Bounds, state: &State, command: &Command) -> Result
     };
     let users_fit = |connector: ProviderId, new: usize| {
         let workspace = state.providers.get(&connector).map(|p| &p.workspace);
-        let connections = state.all_connections();
         let count = || {
-            connections
-                .filter(|p| Some(&p.workspace) == workspace)
-                .count()
+            let in_workspace = state.connection_verdicts().filter(|(connector, ..)| {
+                state.providers.get(connector).map(|p| &p.workspace) == workspace
+            });
+            in_workspace.map(|(.., count)| count as usize).sum()
         };
         check_quota("users", new, bounds.users, state.connection_count(), count)
     };

@@ -14,7 +14,7 @@ pub(crate) mod connectors;
 pub(crate) mod destinations;
 pub(crate) mod idempotency;
 pub(crate) mod login;
-mod objects;
+pub(crate) mod objects;
 pub(crate) mod page;
 pub(crate) mod plan;
 pub(crate) mod profiles;

@@ -27,9 +27,9 @@ pub(crate) trait Object: Sized + 'static {
 }
 
 // Implements `Object` for each row: the type, its `Kind`, the method of `State` that finds it by
-// name, the map of `State` that stores it, and a filter for the records in that map.
+// name, the records of `State` that include it, and a filter for those records.
 macro_rules! objects {
-    ($($object:ident: $kind:ident, $named:ident, $all:ident, $is_one:expr;)*) => {$(
+    ($($object:ident: $kind:ident, $named:ident, |$state:ident| $all:expr, $is_one:expr;)*) => {$(
         impl Object for $object {
             const KIND: Kind = Kind::$kind;
 
@@ -37,8 +37,8 @@ macro_rules! objects {
                 state.$named(workspace, name).filter(|object| $is_one(object))
             }
 
-            fn all(state: &State) -> impl Iterator<Item = &Arc<Self>> {
-                state.$all.values().filter(|object| $is_one(object))
+            fn all($state: &State) -> impl Iterator<Item = &Arc<Self>> {
+                $all.filter(|object| $is_one(object))
             }
 
             fn workspace(&self) -> &Workspace {
@@ -53,10 +53,10 @@ macro_rules! objects {
 }
 
 objects! {
-    OAuthClient: Client, client_named, clients, |_| true;
+    OAuthClient: Client, client_named, |state| state.clients.values(), |_| true;
     // Connectors have their own operations.
-    Provider: Provider, provider_named, providers, Provider::is_plain;
-    Sandbox: Sandbox, sandbox_named, sandboxes, |_| true;
+    Provider: Provider, provider_named, |state| state.named_providers(), Provider::is_plain;
+    Sandbox: Sandbox, sandbox_named, |state| state.sandboxes.values(), |_| true;
 }
 
 impl Operations {

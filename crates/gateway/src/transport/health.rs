@@ -12,13 +12,22 @@ use crate::replica_state::ReplicaState;
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Services that need contact with the cluster. The empty name stands for the whole replica.
-const SERVICES_NEEDING_CLUSTER: [&str; 6] = [
+const SERVICES_NEEDING_CLUSTER: [&str; 15] = [
     "",
     "evermint.v1.Providers",
     "evermint.v1.Refreshes",
     "evermint.v1.Inference",
     "evermint.v1.Sandboxes",
     "evermint.v1.Bundles",
+    "evermint.v1.Calls",
+    "evermint.v1.Clients",
+    "evermint.v1.Connectors",
+    "evermint.v1.Keys",
+    "evermint.v1.Logins",
+    "evermint.v1.Profiles",
+    "evermint.v1.Resources",
+    "evermint.v1.SandboxTokens",
+    "evermint.v1.Webhooks",
 ];
 
 /// Services that answer without contact with the cluster.
@@ -76,5 +85,30 @@ async fn set(reporter: &HealthReporter, names: &[&str], serving: bool) {
     };
     for name in names {
         reporter.set_service_status(name, status).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn each_service_of_the_api_has_a_health() {
+        let protos = concat!(env!("CARGO_MANIFEST_DIR"), "/../../proto/evermint/v1");
+        let mut declared = BTreeSet::from([String::new()]);
+        for file in std::fs::read_dir(protos).unwrap() {
+            let text = std::fs::read_to_string(file.unwrap().path()).unwrap();
+            let services = text
+                .lines()
+                .filter_map(|line| line.strip_prefix("service "));
+            declared.extend(
+                services.map(|rest| format!("evermint.v1.{}", rest.trim_end_matches(" {"))),
+            );
+        }
+
+        let reported = SERVICES_NEEDING_CLUSTER.iter().chain(&LOCAL_SERVICES);
+        assert_eq!(declared, reported.map(ToString::to_string).collect());
     }
 }

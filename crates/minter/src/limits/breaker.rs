@@ -28,9 +28,17 @@ pub(crate) struct Breaker {
 
 #[derive(Debug)]
 enum BreakerState {
-    Closed { failures: u32 },
-    Open { until: Instant, backoff: Duration },
-    Probing { backoff: Duration },
+    Closed {
+        failures: u32,
+    },
+    Open {
+        since: Instant,
+        until: Instant,
+        backoff: Duration,
+    },
+    Probing {
+        backoff: Duration,
+    },
 }
 
 /// The role of an admitted request.
@@ -81,12 +89,19 @@ impl Breaker {
     /// Allows the next probe now. If that early probe fails, the backoff starts again without
     /// growing.
     pub(crate) fn expedite(&mut self, now: Instant) {
-        if let BreakerState::Open { until, backoff } = &mut self.state
+        if let BreakerState::Open { until, backoff, .. } = &mut self.state
             && now < *until
         {
             *until = now;
             // `failed` doubles it again.
             *backoff /= 2;
+        }
+    }
+
+    /// Ends the current pause at most `pause_max` after the failure that began it.
+    pub(crate) fn limit_pause(&mut self, pause_max: Duration) {
+        if let BreakerState::Open { since, until, .. } = &mut self.state {
+            *until = (*until).min(*since + pause_max);
         }
     }
 
@@ -117,8 +132,11 @@ impl Breaker {
             // The request started before the breaker opened.
             BreakerState::Open { .. } => return None,
         };
-        let until = now + backoff;
-        self.state = BreakerState::Open { until, backoff };
+        self.state = BreakerState::Open {
+            since: now,
+            until: now + backoff,
+            backoff,
+        };
         Some(backoff)
     }
 
@@ -126,6 +144,7 @@ impl Breaker {
     pub(crate) fn abandon_probe(&mut self, now: Instant) {
         if let BreakerState::Probing { backoff } = &self.state {
             self.state = BreakerState::Open {
+                since: now,
                 until: now,
                 backoff: *backoff,
             };

@@ -5,9 +5,9 @@
 //!
 //! - If a circuit breaker is open, it waits until that closes, or until it may be the *probe*, the
 //!   one request that tests the issuer.
-//! - A *background* mint waits for the part of the slots that such mints may use. It is a
-//!   keep-alive, or the mint of a *suspect* credential, whose last mint failed in a way that its
-//!   own material may have caused.
+//! - A *background* mint waits for the part of the slots that such mints may use. Nobody
+//!   waits for it, or it is the mint of a *suspect* credential, whose last mint failed in a way that
+//!   its own material may have caused.
 //! - It waits in the issuer's queue. A *turn* is the place at the head of a queue. Dropping it
 //!   admits the next waiter.
 //! - It takes a *share*, which keeps one OAuth app from using all slots.
@@ -17,19 +17,22 @@
 //! Other requests, such as logins, skip the queues and call `enter_after_probe`.
 
 use std::collections::HashMap;
+use std::convert::Infallible;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use evermint_core::mint::Outage;
+use evermint_core::priority::Priority;
 use evermint_core::requester::Requester;
-use evermint_core::time::{UnixMs, millis};
+use evermint_core::time::millis;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use crate::config::Config;
 use crate::limits::app_shares::{AppShares, Share};
 use crate::limits::breaker::{Breaker, BreakerRules};
-use crate::limits::queue::{QueueHead, UrgencyQueue};
-use crate::limits::scoped_breakers::{Scope, ScopedBreakers, is_suspect, scopes};
+use crate::limits::queue::{QueueHead, Urgency, UrgencyQueue};
+use crate::limits::scoped_breakers::{Reach, Scope, ScopedBreakers, is_suspect, scopes};
 
 /// Maximum number of issuers with a state. Above it, idle ones are removed.
 const ISSUERS_MAX: usize = 1024;
@@ -95,6 +98,10 @@ const WAIT_MAX: Duration = Duration::from_secs(3600);
 /// How often the first mint in the queue checks whether the circuit breaker has closed.
 const RECOVERY_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The longest pause between two probes while a reader waits. It is half of a reader's wait, so a
+/// read that begins after the end of an outage succeeds.
+const AWAITED_PAUSE_MAX: Duration = Duration::from_secs(5);
+
 /// How long a request waits for the result of another request's probe, and how often it checks. An
 /// issuer that has recovered usually responds well within this time.
 const PROBE_WAIT: Duration = Duration::from_secs(2);
@@ -113,13 +120,13 @@ pub(crate) struct IssuerLimiter {
     queue: Arc<UrgencyQueue>,
     slots: Arc<Semaphore>,
     shares: Arc<AppShares>,
-    /// Keep-alives are mints that only prevent an unused grant from expiring. They wait here, and
-    /// only the head of this queue joins `queue`.
-    keep_alives: Arc<UrgencyQueue>,
-    /// Like `keep_alives`, for suspect credentials, whose requests may all hang.
+    /// The mints that nobody waits for, such as keep-alives. Only the head of this queue joins
+    /// `queue`.
+    unawaited: Arc<UrgencyQueue>,
+    /// Like `unawaited`, for suspect credentials, whose requests may all hang.
     suspects: Arc<UrgencyQueue>,
-    /// The three quarters of the slots that keep-alives and suspect credentials may use. The others
-    /// stay free for a login or a reader.
+    /// The three quarters of the slots that `unawaited` and `suspects` may use. The others stay
+    /// free for a login or a reader.
     background_slots: Arc<Semaphore>,
     rate: Mutex<RateLimit>,
     breakers: Mutex<ScopedBreakers>,
@@ -148,7 +155,7 @@ impl IssuerLimiter {
             queue: Arc::default(),
             slots: Arc::new(Semaphore::new(limits.concurrency as usize)),
             shares: Arc::new(AppShares::new(limits.concurrency as usize)),
-            keep_alives: Arc::default(),
+            unawaited: Arc::default(),
             suspects: Arc::default(),
             background_slots: Arc::new(Semaphore::new(
                 (limits.concurrency as usize * 3 / 4).max(1),
@@ -165,23 +172,30 @@ impl IssuerLimiter {
     pub(crate) async fn admit(
         self: Arc<Self>,
         requester: Requester,
-        needed_by: UnixMs,
+        urgency: Urgency,
     ) -> IssuerPermit {
-        let lane = if requester.is_suspect {
-            Lane::Suspect
-        } else {
-            Lane::Regular
+        let lane = match urgency.priority {
+            Priority::Background => Lane::Background,
+            Priority::Awaited | Priority::Scheduled if requester.is_suspect => Lane::Suspect,
+            Priority::Awaited | Priority::Scheduled => Lane::Regular,
         };
-        self.admit_in(lane, &requester, needed_by).await
+
+        // A suspect credential has had its own error, and its backoff sets the pace.
+        let hastens_probes = urgency.priority == Priority::Awaited && !requester.is_suspect;
+        tokio::select! {
+            biased;
+            never = self.hasten_probes(&requester), if hastens_probes => match never {},
+            permit = self.admit_in(lane, &requester, urgency) => permit,
+        }
     }
 
-    /// Like [`admit`](Self::admit), with a lower priority than every other mint.
-    pub(crate) async fn admit_keep_alive(
-        self: Arc<Self>,
-        requester: Requester,
-        needed_by: UnixMs,
-    ) -> IssuerPermit {
-        self.admit_in(Lane::KeepAlive, &requester, needed_by).await
+    /// Keeps the pauses of the requester's breakers short, for as long as somebody is waiting.
+    async fn hasten_probes(&self, requester: &Requester) -> Infallible {
+        loop {
+            locked(&self.breakers).limit_pauses(requester, AWAITED_PAUSE_MAX);
+            // Each failed probe begins a new pause, which this has to see before it is over.
+            sleep(AWAITED_PAUSE_MAX - RECOVERY_POLL_INTERVAL).await;
+        }
     }
 
     /// Takes a mint through the steps in the module's documentation. It starts over if its app has
@@ -190,7 +204,7 @@ impl IssuerLimiter {
         self: &Arc<Self>,
         lane: Lane,
         requester: &Requester,
-        needed_by: UnixMs,
+        urgency: Urgency,
     ) -> IssuerPermit {
         let workspace = &requester.workspace;
         let is_background = !matches!(lane, Lane::Regular);
@@ -201,7 +215,7 @@ impl IssuerLimiter {
         loop {
             // If a breaker is still open, this mint is its probe. Other mints wait for the result,
             // so it gets the regular priority.
-            let probe_turns = self.wait_for_breakers(lane, requester, needed_by).await;
+            let probe_turns = self.wait_for_breakers(lane, requester, urgency).await;
             let lane = if probe_turns.is_empty() {
                 lane
             } else {
@@ -210,8 +224,8 @@ impl IssuerLimiter {
 
             let background_turn = match lane {
                 Lane::Regular => None,
-                Lane::Suspect => Some(self.suspects.wait(workspace.clone(), needed_by).await),
-                Lane::KeepAlive => Some(self.keep_alives.wait(workspace.clone(), needed_by).await),
+                Lane::Suspect => Some(self.suspects.wait(workspace.clone(), urgency).await),
+                Lane::Background => Some(self.unawaited.wait(workspace.clone(), urgency).await),
             };
             let mut background_slot = None;
             if background_turn.is_some() {
@@ -221,7 +235,7 @@ impl IssuerLimiter {
                     .ok();
             }
 
-            let turn = lane.wait_in(&self.queue, requester, needed_by).await;
+            let turn = lane.wait_in(&self.queue, requester, urgency).await;
             let Some(share) = self.shares.try_take(requester) else {
                 // The app has used up its shares. Let the mints of other apps pass, and wait in the
                 // app's own queue. `background_turn` is kept, so that only one mint of each
@@ -229,7 +243,7 @@ impl IssuerLimiter {
                 drop((turn, background_slot, probe_turns));
                 if app_turn.is_none() {
                     app_turn = Some(
-                        lane.wait_in(&self.shares.queue(requester), requester, needed_by)
+                        lane.wait_in(&self.shares.queue(requester), requester, urgency)
                             .await,
                     );
                 }
@@ -257,14 +271,14 @@ impl IssuerLimiter {
         &self,
         lane: Lane,
         requester: &Requester,
-        needed_by: UnixMs,
+        urgency: Urgency,
     ) -> Vec<QueueHead> {
         let mut turns = Vec::new();
         for scope in scopes(Some(requester)) {
             let Some(queue) = locked(&self.breakers).queue(&scope) else {
                 continue;
             };
-            let turn = lane.wait_in(&queue, requester, needed_by).await;
+            let turn = lane.wait_in(&queue, requester, urgency).await;
 
             // Another request can close the breaker before its backoff is over.
             while let Err(wait) = self.peek([scope.clone()]) {
@@ -296,7 +310,7 @@ impl IssuerLimiter {
     }
 
     /// Waits until a circuit breaker of the requester is open, and describes the outage.
-    pub(crate) async fn outage(self: Arc<Self>, requester: Requester) -> String {
+    pub(crate) async fn outage(self: Arc<Self>, requester: Requester) -> Outage {
         let signal = if requester.is_suspect {
             &self.suspects_breaker_opened
         } else {
@@ -304,18 +318,21 @@ impl IssuerLimiter {
         };
 
         // Every queued mint waits here, and there can be 100,000 of them, so this must not poll.
-        loop {
+        let reach = loop {
             let opened = signal.notified();
-            if self.is_down(&requester) {
-                break;
+            if let Some(reach) = locked(&self.breakers).outage(&requester) {
+                break reach;
             }
             opened.await;
-        }
+        };
 
-        format!(
-            "its recent requests to {} failed, so its circuit breaker is open",
-            self.issuer
-        )
+        Outage {
+            cause: format!(
+                "its recent requests to {} failed, so its circuit breaker is open",
+                self.issuer
+            ),
+            is_of_one_app: reach == Reach::OneApp,
+        }
     }
 
     /// Lets the next request probe a failing issuer now, because a person is waiting for it.
@@ -323,9 +340,9 @@ impl IssuerLimiter {
         locked(&self.breakers).expedite(requester, Instant::now());
     }
 
-    /// Whether a circuit breaker of the requester is open.
+    /// Whether a circuit breaker of the requester is open, for another reason than a rate limit.
     pub(crate) fn is_down(&self, requester: &Requester) -> bool {
-        locked(&self.breakers).any(Some(requester), Breaker::is_open)
+        locked(&self.breakers).outage(requester).is_some()
     }
 
     /// Like [`enter`](Self::enter), but first waits briefly for a probe that is in flight. Of two
@@ -415,7 +432,7 @@ impl IssuerLimiter {
 enum Lane {
     Regular,
     Suspect,
-    KeepAlive,
+    Background,
 }
 
 impl Lane {
@@ -423,13 +440,11 @@ impl Lane {
         self,
         queue: &Arc<UrgencyQueue>,
         requester: &Requester,
-        needed_by: UnixMs,
+        urgency: Urgency,
     ) -> QueueHead {
         match self {
-            Self::Regular | Self::Suspect => {
-                queue.wait(requester.workspace.clone(), needed_by).await
-            }
-            Self::KeepAlive => queue.wait_last().await,
+            Self::Regular | Self::Suspect => queue.wait(requester.workspace.clone(), urgency).await,
+            Self::Background => queue.wait_last().await,
         }
     }
 }
@@ -462,6 +477,27 @@ impl IssuerPermit {
         let has_recovered = locked(&self.limiter.breakers).succeeded(self.requester.as_ref());
         if has_recovered {
             tracing::info!(issuer = self.limiter.issuer, "issuer has recovered");
+        }
+    }
+
+    /// The issuer answered that the app has exceeded a rate limit.
+    pub(crate) fn throttled(mut self) {
+        let Some(requester) = self.requester.take() else {
+            return self.succeeded();
+        };
+        self.probed.clear();
+        if let Some(share) = &self.share {
+            share.set_responded(true);
+        }
+
+        let backoff = locked(&self.limiter.breakers).throttled(&requester, Instant::now());
+        if let Some(backoff) = backoff {
+            tracing::warn!(
+                issuer = self.limiter.issuer,
+                workspace = requester.workspace.as_str(),
+                backoff_ms = millis(backoff),
+                "issuer limits the rate; pausing the requests of this OAuth app"
+            );
         }
     }
 

@@ -1,14 +1,26 @@
 //! A queue in which workspaces take turns, each with its most urgent waiter.
 //!
 //! It works like a mutex with priorities: one waiter at a time has the *turn*, which it holds as a
-//! [`QueueHead`]. The most urgent waiter is the one with the earliest `needed_by`.
+//! [`QueueHead`].
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use evermint_core::id::Workspace;
+use evermint_core::priority::Priority;
 use evermint_core::time::UnixMs;
 use tokio::sync::oneshot;
+
+/// While the lanes are never empty, the waiters with the lowest priority get one in this many turns.
+/// Otherwise, a long overload would let unused grants expire.
+const TURNS_PER_LAST: u32 = 20;
+
+/// Orders the waiters of one workspace; the smallest is first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Urgency {
+    pub(crate) priority: Priority,
+    pub(crate) needed_by: UnixMs,
+}
 
 /// Admits one waiter at a time.
 #[derive(Debug, Default)]
@@ -19,11 +31,13 @@ struct QueueState {
     /// Whether a [`QueueHead`] exists.
     is_taken: bool,
     /// The waiters of each workspace: by urgency, and then by arrival.
-    lanes: BTreeMap<Workspace, BTreeMap<(UnixMs, u64), Waiter>>,
+    lanes: BTreeMap<Workspace, BTreeMap<(Urgency, u64), Waiter>>,
     /// The workspaces with a lane; the first one is next.
     order: VecDeque<Workspace>,
-    /// The waiters with the lowest priority. They are admitted only while all lanes are empty.
-    last: VecDeque<Waiter>,
+    /// The waiters with the lowest priority, by arrival.
+    last: BTreeMap<u64, Waiter>,
+    /// The turns that the lanes have had in a row while `last` was not empty.
+    overtakes: u32,
     /// Counts the waiters, so that those with equal urgency keep their order.
     arrivals: u64,
     next_pick: Pick,
@@ -41,11 +55,69 @@ enum Pick {
 
 type Waiter = oneshot::Sender<QueueHead>;
 
+/// Where a waiter stands.
+enum Place {
+    InLane(Workspace, Urgency),
+    Last,
+}
+
+/// Removes a waiter that gives up. Mints rejoin the queue whenever their priority changes, and
+/// during an outage nothing else would remove their old entries.
+struct Waiting<'a> {
+    queue: &'a UrgencyQueue,
+    place: Place,
+    arrival: u64,
+}
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        self.queue.lock().remove(&self.place, self.arrival);
+    }
+}
+
 impl QueueState {
-    fn pop(&mut self) -> Option<Waiter> {
-        let Some(workspace) = self.order.pop_front() else {
-            return self.last.pop_front();
+    /// Adds a waiter, and returns the number of its arrival.
+    fn add(&mut self, place: &Place, waiter: Waiter) -> u64 {
+        self.arrivals += 1;
+        match place {
+            Place::InLane(workspace, urgency) => {
+                if !self.lanes.contains_key(workspace) {
+                    self.order.push_back(workspace.clone());
+                }
+                let lane = self.lanes.entry(workspace.clone()).or_default();
+                lane.insert((*urgency, self.arrivals), waiter)
+            }
+            Place::Last => self.last.insert(self.arrivals, waiter),
         };
+        self.arrivals
+    }
+
+    fn remove(&mut self, place: &Place, arrival: u64) {
+        let Place::InLane(workspace, urgency) = place else {
+            self.last.remove(&arrival);
+            return;
+        };
+        let Some(lane) = self.lanes.get_mut(workspace) else {
+            return;
+        };
+
+        lane.remove(&(*urgency, arrival));
+        if lane.is_empty() {
+            self.lanes.remove(workspace);
+            self.order.retain(|other| other != workspace);
+        }
+    }
+
+    fn pop(&mut self) -> Option<Waiter> {
+        if !self.last.is_empty() {
+            self.overtakes += 1;
+            if self.lanes.is_empty() || self.overtakes >= TURNS_PER_LAST {
+                self.overtakes = 0;
+                return self.last.pop_first().map(|(_, waiter)| waiter);
+            }
+        }
+
+        let workspace = self.order.pop_front()?;
         let lane = self.lanes.get_mut(&workspace)?;
         let (_, next) = match self.next_pick {
             Pick::ByUrgency => lane.pop_first()?,
@@ -85,38 +157,41 @@ impl UrgencyQueue {
     pub(crate) async fn wait(
         self: &Arc<Self>,
         workspace: Workspace,
-        needed_by: UnixMs,
+        urgency: Urgency,
     ) -> QueueHead {
-        self.join(|queue, turn| {
-            if !queue.lanes.contains_key(&workspace) {
-                queue.order.push_back(workspace.clone());
-            }
-            queue.arrivals += 1;
-            let lane = queue.lanes.entry(workspace).or_default();
-            lane.insert((needed_by, queue.arrivals), turn);
-        })
-        .await
+        self.join(Place::InLane(workspace, urgency)).await
     }
 
     /// Waits for a turn with the lowest priority.
     pub(crate) async fn wait_last(self: &Arc<Self>) -> QueueHead {
-        self.join(|queue, turn| queue.last.push_back(turn)).await
+        self.join(Place::Last).await
     }
 
-    /// Takes the turn if it is free. Otherwise, `add` stores the waiter, which then waits for the
-    /// turn.
-    async fn join(self: &Arc<Self>, add: impl FnOnce(&mut QueueState, Waiter)) -> QueueHead {
-        let turn = {
+    /// Takes the turn if it is free, and otherwise waits for it at `place`.
+    async fn join(self: &Arc<Self>, place: Place) -> QueueHead {
+        let (arrival, turn) = {
             let mut waiting = self.lock();
             if !waiting.is_taken {
                 waiting.is_taken = true;
                 return QueueHead(Arc::clone(self));
             }
-            let (turn, wait) = oneshot::channel();
-            add(&mut waiting, turn);
-            wait
+            let (waiter, turn) = oneshot::channel();
+            (waiting.add(&place, waiter), turn)
+        };
+
+        let _waiting = Waiting {
+            queue: self,
+            place,
+            arrival,
         };
         turn.await.expect("a turn is sent or stays in the queue")
+    }
+
+    /// The number of waiters.
+    #[cfg(test)]
+    pub(crate) fn len(&self) -> usize {
+        let waiting = self.lock();
+        waiting.last.len() + waiting.lanes.values().map(BTreeMap::len).sum::<usize>()
     }
 
     fn lock(&self) -> MutexGuard<'_, QueueState> {
@@ -150,13 +225,22 @@ mod tests {
 
     use super::*;
 
+    fn needed_by(at: u64) -> Urgency {
+        Urgency {
+            priority: Priority::Scheduled,
+            needed_by: UnixMs(at),
+        }
+    }
+
     #[tokio::test]
     async fn the_most_urgent_is_next_and_those_that_left_are_skipped() {
         let queue = Arc::<UrgencyQueue>::default();
-        let first = queue.wait(Workspace::default_workspace(), UnixMs(9)).await;
-        let mut late = Box::pin(queue.wait(Workspace::default_workspace(), UnixMs(5)));
-        let mut soon = Box::pin(queue.wait(Workspace::default_workspace(), UnixMs(3)));
-        let mut left = Box::pin(queue.wait(Workspace::default_workspace(), UnixMs(1)));
+        let first = queue
+            .wait(Workspace::default_workspace(), needed_by(9))
+            .await;
+        let mut late = Box::pin(queue.wait(Workspace::default_workspace(), needed_by(5)));
+        let mut soon = Box::pin(queue.wait(Workspace::default_workspace(), needed_by(3)));
+        let mut left = Box::pin(queue.wait(Workspace::default_workspace(), needed_by(1)));
         for waiter in [&mut late, &mut soon, &mut left] {
             assert!(waiter.now_or_never().is_none());
         }
@@ -169,7 +253,7 @@ mod tests {
         drop(late);
         assert!(
             queue
-                .wait(Workspace::default_workspace(), UnixMs(7))
+                .wait(Workspace::default_workspace(), needed_by(7))
                 .now_or_never()
                 .is_some()
         );

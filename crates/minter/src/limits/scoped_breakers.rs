@@ -5,6 +5,9 @@
 //! breaker for each app, for each workspace and for the whole issuer, and a wider one counts each
 //! failing member once. A failed connection counts for the whole issuer directly.
 //!
+//! A rate limit (429) counts only for its app. It pauses that app's requests too, but is no outage:
+//! its credentials do not move to other replicas, and readers do not shorten the pause.
+//!
 //! A credential is [*suspect*](Requester::is_suspect) if its last mint failed in a way that its own
 //! material may have caused. Suspect credentials have a second set of these breakers. Their retries
 //! can fail for days, and must not use up the probes of the other credentials.
@@ -35,6 +38,13 @@ enum Group {
     App(Workspace, u64),
     Workspace(Workspace),
     Issuer,
+}
+
+/// Whose requests an outage holds back.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Reach {
+    OneApp,
+    SeveralApps,
 }
 
 /// The scopes of a request, the narrowest first.
@@ -78,6 +88,8 @@ struct Failing {
     breaker: Breaker,
     /// The mints that wait while the breaker is open. The head sends the next probe.
     queue: Arc<UrgencyQueue>,
+    /// Whether the last failure was a rate limit.
+    is_throttled: bool,
 }
 
 impl ScopedBreakers {
@@ -101,6 +113,19 @@ impl ScopedBreakers {
     /// Whether any breaker of a request satisfies `test`.
     pub(crate) fn any(&self, requester: Option<&Requester>, test: fn(&Breaker) -> bool) -> bool {
         scopes(requester).any(|scope| self.failing.get(&scope).is_some_and(|f| test(&f.breaker)))
+    }
+
+    /// How far the outage reaches that holds a request back; `None` if there is none.
+    pub(crate) fn outage(&self, requester: &Requester) -> Option<Reach> {
+        let is_down = |scope: &Scope| {
+            let failing = self.failing.get(scope);
+            failing.is_some_and(|failing| failing.breaker.is_open() && !failing.is_throttled)
+        };
+        let widest = scopes(Some(requester)).filter(is_down).last()?;
+        Some(match widest.group {
+            Group::App(..) => Reach::OneApp,
+            Group::Workspace(_) | Group::Issuer => Reach::SeveralApps,
+        })
     }
 
     /// The queue of a scope, if its breaker is open.
@@ -156,6 +181,37 @@ impl ScopedBreakers {
         }
     }
 
+    /// Shortens the current pauses of a request's breakers to `pause_max`, except for a rate limit.
+    pub(crate) fn limit_pauses(&mut self, requester: &Requester, pause_max: Duration) {
+        for scope in scopes(Some(requester)) {
+            if let Some(failing) = self.failing.get_mut(&scope)
+                && !failing.is_throttled
+            {
+                failing.breaker.limit_pause(pause_max);
+            }
+        }
+    }
+
+    /// Counts a response that reports a rate limit. The issuer works, so the breakers that are
+    /// wider than the app close. Returns the longest pause of the breakers that it has opened.
+    pub(crate) fn throttled(&mut self, requester: &Requester, now: Instant) -> Option<Duration> {
+        self.failures_in_a_row = 0;
+        self.forget_idle_apps();
+
+        let both_sets = [false, true].map(|is_suspect| scopes_in_set(Some(requester), is_suspect));
+        let mut longest = None;
+        for scope in both_sets.into_iter().flatten() {
+            if !matches!(scope.group, Group::App(..)) {
+                self.failing.remove(&scope);
+            } else if scope.is_suspect || !requester.is_suspect {
+                let failing = self.entry(scope);
+                failing.is_throttled = true;
+                longest = longest.max(failing.breaker.failed(now));
+            }
+        }
+        longest
+    }
+
     /// Closes the breakers of a request in both sets. Returns whether the issuer was failing.
     pub(crate) fn succeeded(&mut self, requester: Option<&Requester>) -> bool {
         for scope in scopes_in_set(requester, false).chain(scopes_in_set(requester, true)) {
@@ -177,11 +233,7 @@ impl ScopedBreakers {
         now: Instant,
     ) -> Option<Duration> {
         self.failures_in_a_row = self.failures_in_a_row.saturating_add(1);
-        if self.failing.len() >= BREAKERS_MAX {
-            self.failing.retain(|scope, failing| {
-                !matches!(scope.group, Group::App(..)) || Arc::strong_count(&failing.queue) > 1
-            });
-        }
+        self.forget_idle_apps();
 
         // Every failure counts in the set for suspect credentials. Their own failures count only
         // there.
@@ -196,13 +248,28 @@ impl ScopedBreakers {
 
         let mut longest = None;
         for scope in counted {
-            let failing = self.failing.entry(scope).or_insert_with(|| Failing {
-                breaker: Breaker::new(self.rules),
-                queue: Arc::new(UrgencyQueue::from_both_ends()),
-            });
+            let failing = self.entry(scope);
+            failing.is_throttled = false;
             longest = longest.max(failing.breaker.failed(now));
         }
         longest
+    }
+
+    fn entry(&mut self, scope: Scope) -> &mut Failing {
+        self.failing.entry(scope).or_insert_with(|| Failing {
+            breaker: Breaker::new(self.rules),
+            queue: Arc::new(UrgencyQueue::from_both_ends()),
+            is_throttled: false,
+        })
+    }
+
+    /// Keeps the number of breakers near [`BREAKERS_MAX`].
+    fn forget_idle_apps(&mut self) {
+        if self.failing.len() >= BREAKERS_MAX {
+            self.failing.retain(|scope, failing| {
+                !matches!(scope.group, Group::App(..)) || Arc::strong_count(&failing.queue) > 1
+            });
+        }
     }
 
     /// A probe ended without information about the issuer.

@@ -37,8 +37,8 @@
 //!   if not. Send [`Event::Changed`] when it is given, with [`Facts::is_admitted`].
 //! - Run at most one `Owner` for each credential in a process. Create it when this replica owns the
 //!   shard, or when a ticket of this session is open (after a panic), and keep it until
-//!   [`Owner::is_done`] or [`Owner::is_at_rest`]. Before creating a new one, close the old one's
-//!   connection, wait for its journal writes, and pass the current journal entry.
+//!   [`Owner::is_done`] or [`Owner::may_be_recreated`]. Before creating a new one, close the old
+//!   one's connection, wait for its journal writes, and pass the current journal entry.
 //!
 //! # Terms
 //! - The *caller* is the credential's actor in the `actors` crate, or the simulation.
@@ -262,10 +262,15 @@ impl Owner {
     /// Whether the state machine may be dropped until the credential changes or is due: it has no
     /// mint and no journal entry.
     pub fn is_at_rest(&self, facts: &Facts) -> bool {
+        !self.is_queued && self.may_be_recreated(facts)
+    }
+
+    /// Whether a new state machine could continue in its place: it has at most a mint that waits
+    /// for admission.
+    pub fn may_be_recreated(&self, facts: &Facts) -> bool {
         self.stage == OwnerStage::Waiting
             && self.writing_since.is_none()
             && self.journal.is_none()
-            && !self.is_queued
             && self.is_caught_up(facts)
             && self.unsettled(facts).is_none()
     }

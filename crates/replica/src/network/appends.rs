@@ -34,8 +34,11 @@ use crate::storage::activity::DiskActivity;
 use crate::storage::log::has_gap;
 use crate::storage::view::Views;
 
-/// Timeout of an append, which a slow disk or connection may delay.
+/// Timeout of a small append, which a slow disk or connection may delay.
 pub(crate) const APPEND_DEADLINE: Duration = Duration::from_secs(5);
+
+/// The slowest link over which a replica catches up, in bytes per second: 1 Mbit/s.
+const SLOWEST_RATE: u32 = 125_000;
 
 /// Time after which a leader replaces its stream. A connection with an old certificate can be
 /// closed only when it has no streams.
@@ -48,6 +51,9 @@ type Append = AppendEntriesRequest<TypeConfig>;
 
 /// The entry before an append, and its last one.
 type Range = (Option<LogId>, Option<LogId>);
+
+/// An append that has no response yet, and the time that it may take.
+type Sent = Result<(Range, Duration), Status>;
 
 /// Raft's metrics, once it runs.
 pub(crate) type Progress = Arc<OnceLock<WatchReceiverOf<TypeConfig, Metrics>>>;
@@ -174,7 +180,7 @@ async fn send_all(
     link: AppendLink,
     input: BoxStream<'static, Append>,
     requests: mpsc::Sender<wire::AppendRequest>,
-    sent: mpsc::Sender<Result<Range, Status>>,
+    sent: mpsc::Sender<Sent>,
 ) {
     let mut input = input.take_until(Box::pin(sleep(STREAM_AGE)));
     let mut is_first = true;
@@ -191,7 +197,8 @@ async fn send_all(
         }
 
         let range = (append.prev_log_id, append.last_log_id());
-        if sent.send(Ok(range)).await.is_err() || requests.send(message).await.is_err() {
+        let in_flight = Ok((range, deadline(&message)));
+        if sent.send(in_flight).await.is_err() || requests.send(message).await.is_err() {
             return;
         }
     }
@@ -201,21 +208,29 @@ async fn send_all(
 struct Results {
     link: AppendLink,
     responses: Streaming<wire::AppendResponse>,
-    in_flight: mpsc::Receiver<Result<Range, Status>>,
+    in_flight: mpsc::Receiver<Sent>,
     _sending: AbortOnDropHandle<()>,
 }
 
 impl Results {
-    async fn receive(
-        &mut self,
-        sent: Result<Range, Status>,
-    ) -> Result<AppendResult<TypeConfig>, Status> {
-        let range = sent?;
-        let response = timeout(APPEND_DEADLINE, self.responses.message()).await;
+    async fn receive(&mut self, sent: Sent) -> Result<AppendResult<TypeConfig>, Status> {
+        let (range, deadline) = sent?;
+        let response = timeout(deadline, self.responses.message()).await;
         let response = response.map_err(late)??;
         let response = response.ok_or_else(|| Status::aborted("the peer has ended the stream"))?;
         self.link.decode(response, range)
     }
+}
+
+/// The timeout of an append. An append that times out is sent again from its beginning, so it has to
+/// include the time on the link.
+pub(crate) fn deadline(message: &wire::AppendRequest) -> Duration {
+    let bytes: usize = message
+        .entries
+        .iter()
+        .map(|entry| entry.payload.len())
+        .sum();
+    APPEND_DEADLINE + Duration::from_secs(bytes as u64) / SLOWEST_RATE
 }
 
 /// The status of a call that has timed out.

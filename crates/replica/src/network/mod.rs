@@ -7,6 +7,7 @@ pub(crate) mod peer_status;
 pub(crate) mod peers;
 pub(crate) mod quorum_read;
 pub(crate) mod raft;
+pub(crate) mod readers;
 pub(crate) mod search;
 pub(crate) mod security;
 pub(crate) mod server;

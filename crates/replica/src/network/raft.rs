@@ -22,6 +22,7 @@ use openraft::raft::{
     AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
+use tokio::sync::Notify;
 use tokio::time::timeout;
 use tonic::{Code, Status};
 
@@ -52,7 +53,7 @@ pub(crate) struct Network {
     /// Delay between two tries to reach a peer: short, so that a restarted replica is reached by
     /// its leader before it stands for election.
     pub(crate) retry: Duration,
-    /// Timeout of one snapshot.
+    /// How long a snapshot may make no progress.
     pub(crate) snapshot_deadline: Duration,
 }
 
@@ -116,7 +117,7 @@ impl PeerLink {
         let mut client = self.client(TrafficClass::Raft)?;
 
         let sent_at = self.network.peer_status.now();
-        let response = timeout(APPEND_DEADLINE, client.append(message)).await;
+        let response = timeout(appends::deadline(&message), client.append(message)).await;
         let response = response.map_err(appends::late)??.into_inner();
         self.network
             .peer_status
@@ -188,6 +189,7 @@ impl PeerLink {
         &self,
         vote: Vote,
         snapshot: Snapshot,
+        progress: Arc<Notify>,
     ) -> Result<SnapshotResponse<TypeConfig>, Status> {
         let meta = snapshot.meta;
         let header = Part::Header(wire::SnapshotHeader {
@@ -205,6 +207,7 @@ impl PeerLink {
             let (part, rest) = encoding.await.ok()??;
             Some((wire::InstallSnapshotRequest { part: Some(part) }, rest))
         })
+        .inspect(move |_| progress.notify_one())
         .fuse();
         let mut client = self.client(TrafficClass::Bulk)?;
         let response = client.install_snapshot(messages).await?;
@@ -294,17 +297,14 @@ impl RaftNetworkV2<TypeConfig> for PeerLink {
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let deadline = self.network.snapshot_deadline;
-        let sending = timeout(deadline, self.try_snapshot(vote, snapshot));
+        let progress = Arc::new(Notify::new());
+        let stalled = async { while timeout(deadline, progress.notified()).await.is_ok() {} };
         let sent = tokio::select! {
             closed = cancel => return Err(closed.into()),
-            sent = sending => sent,
+            sent = self.try_snapshot(vote, snapshot, progress.clone()) => sent,
+            () = stalled => Err(Status::deadline_exceeded("the snapshot has stalled")),
         };
-        let status = match sent {
-            Ok(Ok(response)) => return Ok(response),
-            Ok(Err(status)) => status,
-            Err(_) => Status::deadline_exceeded("the snapshot took too long"),
-        };
-        Err(StreamingError::Unreachable(Unreachable::new(&status)))
+        sent.map_err(|status| StreamingError::Unreachable(Unreachable::new(&status)))
     }
 
     fn backoff(&self) -> Option<Backoff> {

@@ -159,7 +159,10 @@ impl DataDir {
     /// The tickets that are open in the state, or are requested in the rest of the log.
     pub(crate) fn tickets(&self) -> Result<BTreeSet<TicketId>, StoreError> {
         let state = self.machine.views.state();
-        let open = state.credentials.values().filter_map(|c| c.open_ticket());
+        let open = state
+            .ticketed()
+            .chain(state.credentials_in_doubt())
+            .filter_map(|c| c.open_ticket());
         let mut tickets: BTreeSet<_> = open.map(|ticket| ticket.id).collect();
         self.log
             .reader

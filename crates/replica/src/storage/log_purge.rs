@@ -53,6 +53,11 @@ const BATCH_TIME_EACH: Duration = Duration::from_millis(50);
 /// Maximum time for which deletions are collected.
 const BATCH_TIME_MAX: Duration = Duration::from_secs(3_600);
 
+/// The log may have this many bytes per credential, even beyond its configured size. Each purge
+/// writes the whole state, so with a fixed size, an import or a key rotation would be quadratic. A
+/// longer log would take as long to replay after a crash as the checkpoint takes to load.
+const LOG_BYTES_PER_CREDENTIAL: u64 = 256;
+
 /// The parts of a data directory that a purge uses.
 #[derive(Clone)]
 pub(crate) struct Purged {
@@ -116,10 +121,17 @@ pub(crate) async fn run(local: Arc<Local>, log: Purged, bytes_max: u64) {
         let ready = deleted.filter(|deleted| {
             waited > Some(local.timing.absence) || all_applied(&local, deleted.position)
         });
-        let excess = log.cache.excess(bytes_max).map(|index| index.min(applied));
+        let for_state = now.state.credentials.len() as u64 * LOG_BYTES_PER_CREDENTIAL;
+        let excess = log
+            .cache
+            .excess(bytes_max.max(for_state))
+            .map(|index| index.min(applied));
         let Some(up_to) = ready.map(|deleted| deleted.index).max(excess) else {
             continue;
         };
+
+        // A purge can take a minute, and this state would keep every record that changes meanwhile.
+        drop(now);
 
         let began = Instant::now();
         let purged = purge(&local, &log, up_to).await;

@@ -6,7 +6,7 @@
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use evermint_core::apply::{apply, apply_all};
 use evermint_core::command::{Answer, Batch, Command, RaiseFeatureLevel, Refusal};
@@ -23,7 +23,6 @@ use futures::{Stream, TryStreamExt as _};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 
-use crate::mutex::lock;
 use crate::raft::stored::EncodedBatch;
 use crate::raft::{Entry, LogId, Snapshot, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::storage::durable::{Damage, StoreError};
@@ -38,16 +37,16 @@ use crate::time::clock::SharedClock;
 /// In debug builds, the invariants are checked if the newest position is a multiple of this.
 const CHECK_EVERY: u64 = 64;
 
-/// The newest snapshot.
-type Current = Arc<Mutex<Option<(SnapshotMeta, Arc<State>)>>>;
-
 /// The state machine of one replica.
 pub(crate) struct Machine {
     state: State,
     pub(crate) applied: Option<LogId>,
     pub(crate) membership: StoredMembership,
     recorder: Recorder,
-    snapshot: Current,
+    /// Whether Raft has built or installed a snapshot. That state is not kept, because it would hold
+    /// the old version of every changed record in memory. The current one serves as well: it only
+    /// has to cover the purged entries.
+    has_snapshot: bool,
     pub(crate) checkpoint: Checkpoint,
     pub(crate) rewrites: Rewrites,
     pub(crate) views: Arc<Views>,
@@ -71,7 +70,7 @@ impl Machine {
             membership: first.meta().last_membership.clone(),
             recorder: Recorder::start(first, home, views.clone(), rewrites.clone())?,
             rewrites,
-            snapshot: Current::default(),
+            has_snapshot: false,
             checkpoint,
             views,
             clock,
@@ -194,7 +193,7 @@ impl Machine {
         self.state = state.as_ref().clone();
         self.applied = meta.last_log_id;
         self.membership = meta.last_membership.clone();
-        *lock(&self.snapshot) = Some((meta.clone(), state));
+        self.has_snapshot = true;
 
         self.views
             .clock_pushed(self.clock.observe(self.state.meta.clock));
@@ -259,10 +258,10 @@ impl RaftStateMachine<TypeConfig> for Machine {
     }
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
+        self.has_snapshot = true;
         SnapshotBuilder {
             meta: self.meta(),
             state: Arc::new(self.state.clone()),
-            slot: self.snapshot.clone(),
         }
     }
 
@@ -275,10 +274,9 @@ impl RaftStateMachine<TypeConfig> for Machine {
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
-        let current = lock(&self.snapshot).clone();
-        Ok(current.map(|(meta, state)| Snapshot {
-            meta,
-            snapshot: SnapshotData(state),
+        Ok(self.has_snapshot.then(|| Snapshot {
+            meta: self.meta(),
+            snapshot: SnapshotData(Arc::new(self.state.clone())),
         }))
     }
 }
@@ -287,14 +285,12 @@ impl RaftStateMachine<TypeConfig> for Machine {
 pub(crate) struct SnapshotBuilder {
     meta: SnapshotMeta,
     state: Arc<State>,
-    slot: Current,
 }
 
 impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
     type SnapshotData = SnapshotData;
 
     async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
-        *lock(&self.slot) = Some((self.meta.clone(), self.state.clone()));
         Ok(Snapshot {
             meta: self.meta.clone(),
             snapshot: SnapshotData(self.state.clone()),

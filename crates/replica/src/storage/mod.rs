@@ -22,6 +22,7 @@ pub(crate) mod legacy;
 pub(crate) mod log;
 pub(crate) mod log_purge;
 pub(crate) mod machine;
+mod pack;
 pub(crate) mod probe;
 pub(crate) mod salvage;
 pub(crate) mod snapshot;

@@ -1,19 +1,22 @@
 //! Snapshots: the whole state at one log entry.
 //!
 //! The state shares data with its later versions, so a snapshot needs memory only for later
-//! changes. It is sent as the state's records, in chunks.
+//! changes. It is sent as the state's records or [packs](pack) of them, in chunks.
 
 use std::sync::Arc;
 
+use evermint_core::id::ProviderId;
 use evermint_core::record::{BadRecord, Key};
-use evermint_core::state::State;
+use evermint_core::state::{State, StateHasher};
 use evermint_proto::replica::v1 as wire;
 use wire::install_snapshot_request::Part;
+
+use crate::storage::pack::{self, Record, Sequence};
 
 /// Maximum size of the records in one chunk in bytes, unless it has only one record.
 pub(crate) const CHUNK_BYTES: usize = 1024 * 1024;
 
-/// Maximum size of all records in a snapshot, in bytes.
+/// Maximum size of all records in a snapshot, in bytes and without compression.
 pub(crate) const SNAPSHOT_BYTES_MAX: usize = 4 * 1024 * 1024 * 1024;
 
 /// The content of a snapshot.
@@ -22,20 +25,72 @@ pub(crate) struct SnapshotData(pub(crate) Arc<State>);
 
 /// Splits a snapshot into chunks, followed by a trailer.
 pub(crate) fn parts(state: Arc<State>) -> impl Iterator<Item = Part> {
-    let mut keys: Vec<Key> = state.keys().collect();
-    keys.reverse();
-    let mut records = 0;
-    let mut ended = false;
-    std::iter::from_fn(move || {
+    Parts {
+        keys: owned_keys(&state).fuse(),
+        sequence: Sequence::for_state(&state),
+        hasher: StateHasher::default(),
+        state,
+        records: 0,
+        has_ended: false,
+    }
+}
+
+/// [`State::keys`] without a borrow, and without a list of millions of keys.
+fn owned_keys(state: &State) -> impl Iterator<Item = Key> + use<> {
+    let is_numerous = |key: &Key| matches!(key, Key::Provider(_) | Key::Credential(_));
+    let (before, after): (Vec<_>, Vec<_>) = state
+        .keys()
+        .filter(|key| !is_numerous(key))
+        .partition(|key| *key < Key::Provider(ProviderId(0)));
+
+    let providers = state.providers.clone().into_iter();
+    let credentials = state.credentials.clone().into_iter();
+    before
+        .into_iter()
+        .chain(providers.map(|(id, _)| Key::Provider(id)))
+        .chain(credentials.map(|(id, _)| Key::Credential(id)))
+        .chain(after)
+}
+
+struct Parts<K> {
+    state: Arc<State>,
+    /// The keys of the records that are in no chunk yet.
+    keys: K,
+    sequence: Sequence,
+    hasher: StateHasher,
+    /// The number of records and packs in the chunks so far.
+    records: u64,
+    has_ended: bool,
+}
+
+impl<K: Iterator<Item = Key>> Parts<K> {
+    fn next_record(&mut self) -> Option<Record> {
+        for key in &mut self.keys {
+            let Some(value) = self.state.record(&key) else {
+                continue;
+            };
+            self.hasher.add(&key.to_bytes(), &value);
+            if let Some(record) = self.sequence.add(&key, value) {
+                return Some(record);
+            }
+        }
+        self.sequence.finish()
+    }
+}
+
+impl<K: Iterator<Item = Key>> Iterator for Parts<K> {
+    type Item = Part;
+
+    fn next(&mut self) -> Option<Part> {
+        if self.has_ended {
+            return None;
+        }
+
         let mut chunk = wire::SnapshotChunk::default();
         let mut bytes = 0;
         while bytes < CHUNK_BYTES
-            && let Some(key) = keys.pop()
+            && let Some((key, value)) = self.next_record()
         {
-            let Some(value) = state.record(&key) else {
-                continue;
-            };
-            let key = key.to_bytes();
             bytes += key.len() + value.len();
             chunk.records.push(wire::Record {
                 key: key.into(),
@@ -43,18 +98,16 @@ pub(crate) fn parts(state: Arc<State>) -> impl Iterator<Item = Part> {
             });
         }
         if !chunk.records.is_empty() {
-            records += chunk.records.len() as u64;
+            self.records += chunk.records.len() as u64;
             return Some(Part::Chunk(chunk));
         }
-        let trailer = (!ended).then(|| {
-            Part::Trailer(wire::SnapshotTrailer {
-                records,
-                state_hash: state.hash(),
-            })
-        });
-        ended = true;
-        trailer
-    })
+
+        self.has_ended = true;
+        Some(Part::Trailer(wire::SnapshotTrailer {
+            records: self.records,
+            state_hash: self.hasher.finish(),
+        }))
+    }
 }
 
 /// Assembles a snapshot from its chunks.
@@ -69,12 +122,10 @@ impl Assembly {
     /// Adds the next chunk.
     pub(crate) fn add(&mut self, chunk: wire::SnapshotChunk) -> Result<(), BadRecord> {
         for record in chunk.records {
-            self.bytes += record.key.len() + record.value.len();
+            self.bytes += pack::load(&mut self.state, &record.key, &record.value)?;
             if self.bytes > SNAPSHOT_BYTES_MAX {
                 return Err(damaged("the snapshot is too long"));
             }
-            self.state
-                .load(&Key::from_bytes(&record.key)?, &record.value)?;
             self.records += 1;
         }
         Ok(())

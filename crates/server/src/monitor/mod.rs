@@ -8,9 +8,11 @@
 mod certificates;
 mod identities;
 mod incidents;
+mod memory;
 mod state;
 
 use std::collections::VecDeque;
+use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -23,6 +25,7 @@ use evermint_runtime::external_file;
 use tokio::sync::watch;
 
 use self::certificates::Certificates;
+use self::memory::Memory;
 use crate::settings::Settings;
 use crate::telemetry::audit_export::Exported;
 
@@ -67,6 +70,7 @@ pub(crate) struct Samples {
     pub(crate) certificates: Certificates,
     pub(crate) space: Option<DiskSpace>,
     store_bytes: u64,
+    memory: Option<Memory>,
     /// Calls that succeeded, calls that did not, and dropped connections; the newest last.
     counters: VecDeque<[f64; 3]>,
     /// The oldest deletion that is not erased, and when it was seen.
@@ -142,9 +146,11 @@ impl Monitor {
             self.node.disk_bytes(),
         );
         let (calls, dropped) = (&self.api.requests, &self.api.dropped_connections);
+        let memory = Memory::measure(Path::new("/"));
 
         let mut samples = self.samples();
         (samples.space, samples.store_bytes) = disk;
+        samples.memory = memory;
 
         samples.counters.push_back([
             total(calls, "ok"),
@@ -161,7 +167,7 @@ impl Monitor {
         samples.deleted = oldest.filter(|(position, _)| *position > self.node.erased());
     }
 
-    /// Runs all checks. This scans all credentials.
+    /// Runs all checks.
     pub(crate) fn checks(&self) -> Vec<ClusterCheck> {
         let export = self.export.as_ref().and_then(Exported::problem);
         let mut checks = self.sampled();
@@ -211,6 +217,7 @@ impl Monitor {
                 low.map(|space| format!("only {} MiB are free", space.free >> 20)),
                 "free or add disk space; a replica with a full disk cannot mint",
             ),
+            memory::check(samples.memory),
             warning(
                 "api",
                 is_failing.then(|| {

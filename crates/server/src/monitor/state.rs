@@ -65,9 +65,8 @@ pub(super) fn checks(state: &State, now: UnixMs) -> [ClusterCheck; 9] {
         });
 
     let ending = state
-        .credentials
-        .values()
-        .filter(|c| !c.is_connection() && expires_soon(c, now, state.clock_ahead()));
+        .credentials_of_named_providers()
+        .filter(|c| expires_soon(c, now, state.clock_ahead()));
     // A client that was created with a lifetime of at most two weeks is meant to expire, and is not
     // reported.
     let clients = state.clients.values().filter(|client| {
@@ -82,10 +81,12 @@ pub(super) fn checks(state: &State, now: UnixMs) -> [ClusterCheck; 9] {
         .filter_map(|sandbox| state.deletable_from(sandbox))
         .filter(|deletable_from| now.since(*deletable_from) > LATE);
 
-    let refused = state.credentials.values().filter(|c| c.has_key_warning());
+    let refused = state
+        .credentials_of_named_providers()
+        .filter(|c| c.has_key_warning());
 
     let stale = if state.data_keys.len() > 1 {
-        rotation::stale(state).count()
+        rotation::stale_count(state)
     } else {
         0
     };

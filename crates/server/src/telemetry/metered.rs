@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use async_trait::async_trait;
 use evermint_core::audit::Origin;
 use evermint_core::command::{Answer, Command};
-use evermint_core::mint::{Admission, DueMint, Failure, MintOrder, Minted, RevokeOrder};
+use evermint_core::mint::{Admission, DueMint, Failure, MintOrder, Minted, Outage, RevokeOrder};
 use evermint_core::port::{Minter, ProposeError, Proposer};
 use futures::future::BoxFuture;
 
@@ -80,8 +80,12 @@ impl<T: Minter> Minter for Metered<T> {
         self.port.admit(mint)
     }
 
-    fn outage(&self, mint: DueMint<'_>) -> BoxFuture<'static, String> {
+    fn outage(&self, mint: DueMint<'_>) -> BoxFuture<'static, Outage> {
         self.port.outage(mint)
+    }
+
+    fn probe_now(&self, mint: DueMint<'_>) {
+        self.port.probe_now(mint);
     }
 
     async fn mint(&self, order: MintOrder) -> Result<Minted, Failure> {

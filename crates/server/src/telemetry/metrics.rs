@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 
 use evermint_core::credential::{Credential, Verdict};
 use evermint_core::id::ProviderId;
-use evermint_core::kind::CredentialKind;
 use evermint_core::port::StateView as _;
 use evermint_core::refresh::due_after_ms;
 use evermint_core::state::State;
@@ -127,7 +126,7 @@ fn all(
 }
 
 impl Observed {
-    /// All metrics in Prometheus's text format. This scans all credentials.
+    /// All metrics in Prometheus's text format.
     pub(crate) fn metrics(&self) -> String {
         let snapshot = Snapshot::default();
         let version = snapshot
@@ -196,9 +195,8 @@ impl Snapshot {
     fn material(&self, state: &State, now: UnixMs) {
         let ahead = state.clock_ahead();
         let ending = state
-            .credentials
-            .values()
-            .filter(|c| !c.is_connection() && expires_soon(c, now, ahead));
+            .credentials_of_named_providers()
+            .filter(|c| expires_soon(c, now, ahead));
         let mut ends: Vec<_> = ending
             .filter_map(|c| {
                 Some((
@@ -220,8 +218,7 @@ impl Snapshot {
 
     fn refused_keys(&self, state: &State, now: UnixMs) {
         let refused = state
-            .credentials
-            .values()
+            .credentials_of_named_providers()
             .filter(|c| c.has_key_warning())
             .filter_map(|c| Some((c, c.key_refusal()?, state.providers.get(&c.id.provider)?)));
         for (credential, refusal, provider) in refused.take(PROVIDERS_MAX) {
@@ -268,22 +265,11 @@ impl Snapshot {
 
         // For each provider: the earliest expiry of its tokens, and the number of late ones.
         let mut providers: BTreeMap<ProviderId, (UnixMs, u32)> = BTreeMap::new();
-        let mut connections: BTreeMap<(ProviderId, &str), usize> = BTreeMap::new();
-        for credential in state.credentials.values() {
-            if credential.refresh.is_none() || credential.is_unused() {
+        for credential in state.credentials_of_named_providers() {
+            if credential.refresh.is_none() || credential.is_unused() || credential.is_template() {
                 continue;
             }
             let verdict = credential.verdict(now);
-            match credential.kind() {
-                CredentialKind::Own | CredentialKind::Derived => {}
-                CredentialKind::Template => continue,
-                CredentialKind::Connection(connector) => {
-                    *connections
-                        .entry((connector, verdict.as_str()))
-                        .or_default() += 1;
-                    continue;
-                }
-            }
             if let Some((_, gauge)) = verdicts.iter().find(|(known, _)| *known == verdict) {
                 gauge.inc();
             }
@@ -294,12 +280,12 @@ impl Snapshot {
             }
         }
 
-        for ((id, verdict), number) in connections.into_iter().take(PROVIDERS_MAX) {
+        for (id, verdict, number) in state.connection_verdicts().take(PROVIDERS_MAX) {
             if let Some(connector) = state.providers.get(&id) {
                 let labels = [
                     connector.workspace.as_str(),
                     connector.name.as_str(),
-                    verdict,
+                    verdict.as_str(),
                 ];
                 self.connections
                     .with_label_values(&labels)

@@ -102,9 +102,8 @@ impl Courier {
         let (state, now) = (self.view.state(), self.view.now());
         let any = tokio::task::spawn_blocking(move || {
             state.webhooks.all.get(&id).is_some_and(|webhook| {
-                let mut credentials = state.credentials.values();
                 webhook.wants(EventType::EndsSoon)
-                    && credentials.any(|credential| webhook.awaits_end_of(credential, now))
+                    && webhook.unannounced_ends(&state, now).next().is_some()
             })
         });
         if any.await.unwrap_or(false) {

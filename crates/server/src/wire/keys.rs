@@ -10,13 +10,14 @@
 //! crash of the leader, and two leaders do no harm.
 
 use std::collections::BTreeMap;
+use std::ops::Bound;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow};
 use evermint_core::command::{Command, Refusal, Reseal, RewrapDataKeys};
-use evermint_core::id::ReplicaId;
+use evermint_core::id::{CredentialId, ReplicaId};
 use evermint_core::keys::{self, RESEAL_MAX, Resealed};
 use evermint_core::port::{Proposer, StateView};
 use evermint_core::record::Key;
@@ -229,25 +230,29 @@ impl KeyRotator {
             return Ok(());
         }
 
-        self.keyring.follow(&state)?;
-        let (mut batch, mut bytes, mut done) = (Vec::new(), 0, 0);
-        for stale in rotation::stale(&state) {
+        let is_needed = rotation::stale_count(&state) > 0;
+        drop(state);
+
+        // Each batch reads the newest state. One state for the whole rotation would keep the old
+        // version of every credential in memory.
+        let mut done = 0;
+        let mut rest = is_needed.then_some(Bound::Unbounded);
+        while let Some(start) = rest {
             if !self.leads() {
                 return Ok(());
             }
-            bytes += stale.size();
-            let place = stale.place().clone();
-            match stale.reseal(&self.keyring) {
-                Ok(resealed) => batch.push(resealed),
-                Err(error) => tracing::error!(?place, %error, "cannot re-encrypt a secret"),
-            }
-            if batch.len() == RESEAL_MAX || bytes >= BATCH_BYTES_MAX {
-                done += self.propose(std::mem::take(&mut batch)).await?;
-                bytes = 0;
-                tokio::time::sleep(BATCH_EVERY).await;
-            }
+            let secrets;
+            (secrets, rest) = self.reseal_credentials(start)?;
+            done += self.propose_in_batches(secrets).await?;
         }
-        done += self.propose(batch).await?;
+        if is_needed {
+            let state = self.view.state();
+            self.keyring.follow(&state)?;
+            let others = rotation::stale_outside_credentials(&state);
+            let secrets = others.filter_map(|stale| self.reseal_one(stale)).collect();
+            drop(state);
+            done += self.propose_in_batches(secrets).await?;
+        }
 
         match done {
             0 => self.resealed = newest.map(|key| (key, Instant::now())),
@@ -259,15 +264,52 @@ impl KeyRotator {
         Ok(())
     }
 
-    async fn propose(&self, items: Vec<Resealed>) -> Result<usize> {
-        if items.is_empty() {
-            return Ok(0);
+    /// Encrypts the stale secrets of the credentials from `start` on, until they fill about one
+    /// command. Returns them, and where the rest begins.
+    fn reseal_credentials(
+        &self,
+        start: Bound<CredentialId>,
+    ) -> Result<(Vec<Resealed>, Option<Bound<CredentialId>>)> {
+        let state = self.view.state();
+        self.keyring.follow(&state)?;
+
+        let mut secrets = Vec::new();
+        for (id, credential) in state.credentials.range((start, Bound::Unbounded)) {
+            let stale: Vec<_> = rotation::stale_in(&state, credential).collect();
+            if !secrets.is_empty() && secrets.len() + stale.len() > RESEAL_MAX {
+                return Ok((secrets, Some(Bound::Included(id.clone()))));
+            }
+            secrets.extend(stale.into_iter().filter_map(|stale| self.reseal_one(stale)));
         }
-        let count = items.len();
-        self.proposer
-            .propose(Command::Reseal(Reseal { items }))
-            .await?
-            .outcome?;
+        Ok((secrets, None))
+    }
+
+    fn reseal_one(&self, stale: rotation::Stale<'_>) -> Option<Resealed> {
+        let place = stale.place().clone();
+        stale
+            .reseal(&self.keyring)
+            .inspect_err(|error| tracing::error!(?place, %error, "cannot re-encrypt a secret"))
+            .ok()
+    }
+
+    /// Proposes `secrets` in commands of a limited size, and returns their number.
+    async fn propose_in_batches(&self, secrets: Vec<Resealed>) -> Result<usize> {
+        let count = secrets.len();
+        let mut rest = secrets.into_iter().peekable();
+        while rest.peek().is_some() {
+            let (mut items, mut bytes) = (Vec::new(), 0);
+            while items.len() < RESEAL_MAX
+                && bytes < BATCH_BYTES_MAX
+                && let Some(secret) = rest.next()
+            {
+                bytes += secret.to.ciphertext.len();
+                items.push(secret);
+            }
+
+            let command = Command::Reseal(Reseal { items });
+            self.proposer.propose(command).await?.outcome?;
+            tokio::time::sleep(BATCH_EVERY).await;
+        }
         Ok(count)
     }
 }

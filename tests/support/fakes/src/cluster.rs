@@ -14,8 +14,8 @@ use evermint_core::command::{
     Answer, AssignShards, Bootstrap, Command, CreateProvider, Proposal, RaiseFeatureLevel,
 };
 use evermint_core::id::{
-    InstallationId, Name, Position, ProviderId, ProviderType, ReplicaId, RequestId, SessionId,
-    ShardId, Workspace,
+    CredentialId, InstallationId, Name, Position, ProviderId, ProviderType, ReplicaId, RequestId,
+    SessionId, ShardId, Workspace,
 };
 use evermint_core::invariant;
 use evermint_core::port::{
@@ -46,6 +46,7 @@ pub struct FakeCluster(Arc<Cluster>);
 struct Cluster {
     inner: Mutex<Inner>,
     changes: broadcast::Sender<StateUpdate>,
+    readers: broadcast::Sender<Vec<CredentialId>>,
     applied: watch::Sender<Position>,
     /// The number of calls that wait for entries to be applied or to reach other replicas.
     waiting: watch::Sender<usize>,
@@ -129,6 +130,11 @@ impl FakeCluster {
         Arc::new(cluster)
     }
 
+    /// Stops checking the invariants after each command.
+    pub fn stop_checking(&self) {
+        self.lock().is_checked = false;
+    }
+
     fn bootstrap(level: u32, settings: Settings, clock: Arc<TokioClock>) -> Self {
         let kek = Kek::generate().expect("the system gives random bytes");
         let wrapped = generate_data_key(&kek).expect("the system gives random bytes");
@@ -147,6 +153,7 @@ impl FakeCluster {
                 ahead: Duration::ZERO,
             }),
             changes: broadcast::Sender::new(CHANGES_MAX),
+            readers: broadcast::Sender::new(CHANGES_MAX),
             applied: watch::Sender::new(Position(0)),
             waiting: watch::Sender::new(0),
             clock,
@@ -414,6 +421,17 @@ impl StateView for FakeCluster {
                     touched: Touched::Everything,
                 })
             })
+            .boxed()
+    }
+
+    fn announce_reader(&self, credential: &CredentialId) {
+        // Nobody may be listening.
+        let _ = self.0.readers.send(vec![credential.clone()]);
+    }
+
+    fn announced_readers(&self) -> BoxStream<'static, Vec<CredentialId>> {
+        BroadcastStream::new(self.0.readers.subscribe())
+            .map(Result::unwrap_or_default)
             .boxed()
     }
 

@@ -7,9 +7,10 @@ use std::time::Duration;
 use async_trait::async_trait;
 use evermint_core::id::{CredentialId, TicketId};
 use evermint_core::mint::{
-    Admission, DueMint, Failure, FailureClass, MintOrder, Minted, RevokeOrder,
+    Admission, DueMint, Failure, FailureClass, MintOrder, Minted, Outage, RevokeOrder,
 };
 use evermint_core::port::Minter;
+use evermint_core::priority::Priority;
 use evermint_core::secret::Secret;
 use evermint_core::time::UnixMs;
 use futures::future::BoxFuture;
@@ -65,6 +66,8 @@ struct Seen {
     orders: Vec<(CredentialId, TicketId, Option<String>)>,
     client_secrets: Vec<String>,
     queued: Vec<UnixMs>,
+    priorities: Vec<Priority>,
+    probes: usize,
     refusals: VecDeque<Failure>,
     revoked: Vec<Revoked>,
     inside: BTreeMap<CredentialId, usize>,
@@ -80,6 +83,8 @@ impl FakeMinter {
                 orders: Vec::new(),
                 client_secrets: Vec::new(),
                 queued: Vec::new(),
+                priorities: Vec::new(),
+                probes: 0,
                 refusals: VecDeque::new(),
                 revoked: Vec::new(),
                 inside: BTreeMap::new(),
@@ -103,6 +108,16 @@ impl FakeMinter {
     /// The [`DueMint::needed_by`] of every mint that asked for admission, in order.
     pub fn queued(&self) -> Vec<UnixMs> {
         self.lock().queued.clone()
+    }
+
+    /// The [`DueMint::priority`] of every mint that asked for admission, in order.
+    pub fn priorities(&self) -> Vec<Priority> {
+        self.lock().priorities.clone()
+    }
+
+    /// How often [`Minter::probe_now`] was called.
+    pub fn probes(&self) -> usize {
+        self.lock().probes
     }
 
     /// Every mint so far, with the refresh token that it presented.
@@ -170,6 +185,7 @@ fn bare_token(token: &str, lifetime: Option<Duration>) -> Minted {
 impl Minter for FakeMinter {
     fn admit(&self, due: DueMint<'_>) -> BoxFuture<'static, Admission> {
         self.lock().queued.push(due.needed_by);
+        self.lock().priorities.push(due.priority);
         let mut admits = self.admits.subscribe();
         Box::pin(async move {
             // This fails only if the issuer was dropped.
@@ -178,13 +194,20 @@ impl Minter for FakeMinter {
         })
     }
 
-    fn outage(&self, _due: DueMint<'_>) -> BoxFuture<'static, String> {
+    fn outage(&self, _due: DueMint<'_>) -> BoxFuture<'static, Outage> {
         let mut is_open = self.is_breaker_open.subscribe();
         Box::pin(async move {
             // This fails only if the issuer was dropped.
             drop(is_open.wait_for(|is_open| *is_open).await);
-            "the circuit breaker is open".to_owned()
+            Outage {
+                cause: "the circuit breaker is open".to_owned(),
+                is_of_one_app: false,
+            }
         })
+    }
+
+    fn probe_now(&self, _due: DueMint<'_>) {
+        self.lock().probes += 1;
     }
 
     async fn mint(&self, order: MintOrder) -> Result<Minted, Failure> {

@@ -66,7 +66,18 @@ impl Tx<'_> {
     /// Moves each expiry that an operator entered as a date, so that it means the same date after a
     /// correction. `corrected` maps the old cluster time to the new one.
     fn move_dated_values(&mut self, corrected: impl Fn(UnixMs) -> UnixMs) {
-        for stored in self.state.credentials.clone().values() {
+        let mut credentials: Vec<_> = self
+            .state
+            .credentials_of_named_providers()
+            .chain(
+                self.state
+                    .connections_expiring(UnixMs(0)..=UnixMs(u64::MAX)),
+            )
+            .cloned()
+            .collect();
+        credentials.sort_by(|a, b| a.id.cmp(&b.id));
+
+        for stored in &credentials {
             let dated = stored.value.as_ref().filter(|value| value.expires_by_date);
             let Some(end) = dated.and_then(|value| value.expires_at) else {
                 continue;

@@ -97,6 +97,12 @@ pub fn restart(state: &mut State, restart: &Restart, now: CalendarMs) -> Restart
     tx.state.join_tokens = OrdMap::new();
     tx.state.logins = OrdMap::new();
 
+    // The order to resume connections was about an earlier restore. The old cluster may have spent
+    // their refresh tokens since.
+    for reschedule in tx.state.meta.reschedules.values_mut() {
+        reschedule.resumes = false;
+    }
+
     let credentials: Vec<_> = tx.state.credentials.values().cloned().collect();
     let stopped = credentials
         .iter()

@@ -308,16 +308,13 @@ impl Tx<'_> {
     }
 
     /// Marks the sandboxes of these users as changed, so that their agents are sent the new state.
-    /// Scans all sandboxes.
     pub(super) fn touch_sandboxes(&mut self, connector: ProviderId, users: &BTreeSet<&UserId>) {
-        let affected = self.state.sandboxes.values().filter(|sandbox| {
-            sandbox
-                .user
-                .as_ref()
-                .is_some_and(|user| users.contains(user))
-                && sandbox.providers.contains(&connector)
-        });
-        let affected: Vec<_> = affected.map(|sandbox| sandbox.as_ref().clone()).collect();
+        let affected: Vec<_> = users
+            .iter()
+            .flat_map(|user| self.state.sandboxes_of(user))
+            .filter(|sandbox| sandbox.providers.contains(&connector))
+            .map(|sandbox| sandbox.as_ref().clone())
+            .collect();
         for mut sandbox in affected {
             sandbox.touched = self.stamp.position;
             self.put_sandbox(sandbox);

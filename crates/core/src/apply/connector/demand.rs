@@ -7,11 +7,10 @@
 use std::time::Duration;
 
 use crate::apply::provider::check_count;
-use crate::apply::refresh::make_due;
 use crate::apply::{Tx, changed};
-use crate::command::{DropExpiredTokens, MintOnDemand, Outcome, UpdateConnector};
+use crate::command::{DropExpiredTokens, MintOnDemand, Outcome};
 use crate::connector::BATCH_MAX;
-use crate::credential::{Credential, Phase, Reason, Refresh, Verdict};
+use crate::credential::{Credential, Reason, Refresh};
 use crate::refresh::keep_alive_after_ms;
 use crate::time::{UnixMs, millis};
 use crate::version::Feature;
@@ -122,47 +121,5 @@ impl Tx<'_> {
 
         let after = keep_alive_after_ms(&credential.id, credential.generation, shortest_ms);
         used_at + Duration::from_millis(after)
-    }
-
-    /// Reschedules the connections that a change of their connector affects: misconfigured ones
-    /// after a new configuration, those that a restore stopped, and idle ones if the keep-alive
-    /// interval `is_sooner`. Scans all credentials.
-    pub(super) fn reschedule_connections(&mut self, command: &UpdateConnector, is_sooner: bool) {
-        let credentials = self.state.credentials.clone();
-        for known in credentials.values() {
-            let refresh = known.refresh.as_ref();
-            let Some(old) = refresh.filter(|r| r.connector() == Some(command.id)) else {
-                continue;
-            };
-
-            let used_at = old.last_mint_at.unwrap_or(old.health.since);
-            let may_be_repaired =
-                command.template.is_some() && old.health.verdict == Verdict::Misconfigured;
-            let is_resumed = command.resume && old.is_restored();
-            let is_resting = known.phase == Phase::Idle && old.failures == 0;
-            let sooner = (is_sooner && is_resting && !old.health.is_final)
-                .then(|| self.keep_alive_at(known, old, used_at))
-                .filter(|at| *at < old.due_at);
-            if !may_be_repaired && !is_resumed && sooner.is_none() {
-                continue;
-            }
-
-            let mut refresh = old.clone();
-            if may_be_repaired {
-                make_due(&mut refresh, self.stamp.at);
-            }
-            if is_resumed {
-                let verdict = match refresh.last_mint_at {
-                    Some(_) => Verdict::Fresh,
-                    None => Verdict::Pending,
-                };
-                refresh.health = self.health(verdict, String::new(), String::new());
-            }
-            refresh.due_at = sooner.unwrap_or(refresh.due_at);
-            self.put_credential(Credential {
-                refresh: Some(refresh),
-                ..known.as_ref().clone()
-            });
-        }
     }
 }

@@ -8,6 +8,7 @@
 //! - `connection`: the users' grants.
 //! - `demand`: when a connection is due for a mint.
 //! - `login`: the steps of hosted logins.
+//! - `reschedule`: how a change of the connector reaches its connections.
 //! - `revocation`: revoking a user's grant.
 //! - `user_key`: connections that hold a user's own API key.
 
@@ -15,6 +16,7 @@ mod amendment;
 mod connection;
 mod demand;
 mod login;
+mod reschedule;
 mod revocation;
 mod user_key;
 

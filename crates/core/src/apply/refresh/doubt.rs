@@ -226,8 +226,8 @@ impl Tx<'_> {
 
     /// Stops waiting for the journal of a removed replica, for all mints in doubt.
     pub(crate) fn give_up_journals_of(&mut self, replica: ReplicaId) {
-        let credentials = self.state.credentials.clone();
-        for credential in credentials.values() {
+        let credentials: Vec<_> = self.state.credentials_in_doubt().cloned().collect();
+        for credential in credentials {
             if credential
                 .doubt()
                 .is_some_and(|d| d.ticket.owner == replica)

@@ -129,6 +129,21 @@ impl Connector {
     }
 }
 
+/// A change of a connector that is reaching its connections, one batch per log command.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Reschedule {
+    /// Whether the client has changed, so that misconfigured connections are tried again.
+    pub retries_misconfigured: bool,
+    /// Whether the connections that a restore has stopped are resumed.
+    pub resumes: bool,
+    /// Whether the keep-alive interval has become shorter.
+    pub shortens_keep_alive: bool,
+    /// The first user of the next batch; empty before the first one.
+    pub next_user: String,
+    /// The number of connections in the batches so far.
+    pub examined: u64,
+}
+
 /// The fields that only a user's connection has, in addition to those of every provider.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Connection {

@@ -46,17 +46,20 @@ pub struct Problem<'a> {
 }
 
 impl<'a> Summary<'a> {
-    /// Summarizes every connector that has connections. This scans all credentials.
+    /// Summarizes every connector that has connections.
     pub fn of_all(state: &'a State) -> BTreeMap<ProviderId, Self> {
         let mut all: BTreeMap<_, Self> = BTreeMap::new();
-        for credential in state.credentials.values() {
+        for (connector, _, count) in state.connection_verdicts() {
+            all.entry(connector).or_default().all += count;
+        }
+
+        for credential in state.unhealthy_connections() {
             let Some((connector, refresh)) =
                 credential.connector().zip(credential.refresh.as_ref())
             else {
                 continue;
             };
             let summary = all.entry(connector).or_default();
-            summary.all += 1;
             summary.refused_keys += u64::from(credential.key_refusal().is_some());
             match refresh.health.verdict {
                 Verdict::Fresh | Verdict::Pending => continue,

@@ -15,7 +15,7 @@ use super::{LOGIN_SCOPE, MissingGrant, Usage, UserId, login};
 use crate::client::OAuthClient;
 use crate::credential::{Credential, Phase, Refresh, RefreshConfig, Verdict};
 use crate::doubt;
-use crate::id::{CredentialId, Position, ProfileId, ProviderId};
+use crate::id::{CredentialId, Position, ProfileId, ProviderId, SandboxId};
 use crate::profile::login::setting;
 use crate::provider::{Provider, Sandbox};
 use crate::state::State;
@@ -165,14 +165,19 @@ impl Credential {
             && self.refresh.iter().all(|refresh| now < refresh.due_at)
     }
 
-    /// Whether it is a connection whose next mint nobody waits for. The result is meaningful only
-    /// once the cluster has [`FairQueues`](crate::version::Feature::FairQueues).
+    /// Whether it is a connection whose next mint nobody has asked for. The result is meaningful
+    /// only once the cluster has [`FairQueues`](crate::version::Feature::FairQueues).
     pub fn is_keep_alive(&self) -> bool {
+        self.is_routine_refresh() && self.refresh.iter().all(|refresh| !refresh.is_wanted)
+    }
+
+    /// Whether it is a connection whose next mint only replaces its token: it settles no login, no
+    /// change and no lost mint.
+    pub(crate) fn is_routine_refresh(&self) -> bool {
         self.refresh.as_ref().is_some_and(|refresh| {
             refresh.connector().is_some()
                 && !self.is_user_key()
                 && self.phase == Phase::Idle
-                && !refresh.is_wanted
                 && !refresh.health.is_final
                 && refresh.lost.is_none()
                 && !refresh.is_logging_in()
@@ -317,6 +322,20 @@ impl State {
     ) -> Option<&Arc<Credential>> {
         let connection = user.and_then(|user| self.connection(connector.id, user));
         self.sole_credential(connection.map_or(connector, Arc::as_ref))
+    }
+
+    /// The sandboxes of all workspaces that have this user.
+    pub(crate) fn sandboxes_of(&self, user: &UserId) -> impl Iterator<Item = &Arc<Sandbox>> {
+        let ids = (user.clone(), SandboxId(0))..=(user.clone(), SandboxId(u128::MAX));
+        let entries = self.sandboxes_by_user.range(ids);
+        entries.filter_map(|(_, id)| self.sandboxes.get(id))
+    }
+
+    /// The number of connections that a change of their connector has yet to reach; `None` if no
+    /// change is under way.
+    pub fn connections_to_reschedule(&self, connector: ProviderId) -> Option<u64> {
+        let examined = self.meta.reschedules.get(&connector)?.examined;
+        Some(self.connection_count_of(connector).saturating_sub(examined))
     }
 
     /// The credentials of the connections that a sandbox uses.

@@ -121,10 +121,11 @@ impl Clients for Services {
             page::request(&request.workspace, request.all_workspaces, token, size)?;
         let list = self.operations.list(&call, workspace.as_ref(), page)?;
         let now = self.operations.replica.now();
-        let clients = list.items.iter();
+        let (clients, next_page_token) =
+            page::fill_by_age(&list, |client| Some(encode(&list.state, client, now)));
         Ok(Response::new(v1::ListClientsResponse {
-            clients: clients.map(|c| encode(&list.state, c, now)).collect(),
-            next_page_token: page::token(list.next),
+            clients,
+            next_page_token,
         }))
     }
 

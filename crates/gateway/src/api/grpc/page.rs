@@ -5,13 +5,54 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use evermint_core::id::Workspace;
 
 use crate::error::{self, Error};
-use crate::operations::page::{Age, PageRequest};
+use crate::operations::objects::Object;
+use crate::operations::page::{Age, List, PageRequest};
 use crate::validate::RequestValidator;
 
 /// Encodes where the next page begins; empty after the last page.
-pub(super) fn token(next: Option<Age>) -> String {
+fn token(next: Option<Age>) -> String {
     next.map(|(created_at, id)| format!("{created_at:x}.{id:x}"))
         .unwrap_or_default()
+}
+
+/// Maximum size of a page's entries. With its other fields, a page stays below the 4 MiB that gRPC
+/// clients accept by default.
+const ENTRY_BYTES_MAX: usize = (4 << 20) - (16 << 10);
+
+/// Encodes the objects of a page, as far as they fit into one message. Returns the entries, and the
+/// last object if others were left for the next page.
+pub(super) fn fill<T, M: prost::Message>(
+    objects: &[T],
+    encode: impl Fn(&T) -> Option<M>,
+) -> (Vec<M>, Option<&T>) {
+    let mut entries = Vec::new();
+    let mut bytes = 0;
+    for (n, object) in objects.iter().enumerate() {
+        let Some(entry) = encode(object) else {
+            continue;
+        };
+
+        // An entry is preceded by a tag of one byte, and its length.
+        let length = entry.encoded_len();
+        bytes += 1 + prost::length_delimiter_len(length) + length;
+        if bytes > ENTRY_BYTES_MAX && !entries.is_empty() {
+            return (entries, Some(&objects[n - 1]));
+        }
+        entries.push(entry);
+    }
+    (entries, None)
+}
+
+/// [`fill`] for a list that is ordered by age. Returns the entries and the token of the next page.
+pub(super) fn fill_by_age<T: Object, M: prost::Message>(
+    list: &List<T>,
+    encode: impl Fn(&T) -> Option<M>,
+) -> (Vec<M>, String) {
+    let (entries, last) = fill(&list.items, |object| encode(object));
+    (
+        entries,
+        token(last.map(|object| object.age()).or(list.next)),
+    )
 }
 
 /// Decodes the request for a list. No workspace means all of them.
@@ -101,6 +142,20 @@ mod tests {
         assert_eq!(first, ['a', 'b']);
         assert_eq!(page("dca", &token, 2), (vec!['c', 'd'], String::new()));
         assert_eq!(page("dcab", "", 0).0.len(), 4);
+    }
+
+    #[test]
+    fn a_page_ends_before_it_exceeds_the_limit_of_a_message() {
+        let megabytes = [1, 1, 1, 1, 9, 1];
+        let page = |objects| {
+            let (entries, last) = fill(objects, |size: &usize| Some("x".repeat(size << 20)));
+            (entries.len(), last.is_some())
+        };
+
+        assert_eq!(page(&megabytes[..3]), (3, false));
+        assert_eq!(page(&megabytes), (3, true));
+        // An entry that is too large by itself must not end the list.
+        assert_eq!(page(&megabytes[4..]), (1, true));
     }
 
     #[test]

@@ -92,14 +92,13 @@ impl Providers for Services {
             .list_where(&call, workspace.as_ref(), page, has_labels)?;
 
         let now = self.operations.replica.now();
-        let providers = list
-            .items
-            .iter()
-            .map(|provider| encode::provider(&list.state, self.operations.catalog(), provider, now))
-            .collect();
+        let catalog = self.operations.catalog();
+        let (providers, next_page_token) = page::fill_by_age(&list, |provider| {
+            Some(encode::provider(&list.state, catalog, provider, now))
+        });
         Ok(Response::new(v1::ListProvidersResponse {
             providers,
-            next_page_token: page::token(list.next),
+            next_page_token,
         }))
     }
 

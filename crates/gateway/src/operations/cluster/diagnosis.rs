@@ -1,13 +1,10 @@
 //! Reads that look at a whole workspace or cluster, for `doctor` and `refresh status`.
 
 use std::collections::BTreeMap;
-use std::ops::Bound;
-use std::sync::Arc;
 
 use evermint_core::client::ClientAuthMethod;
 use evermint_core::credential::Credential;
 use evermint_core::id::{CredentialId, Workspace};
-use evermint_core::kind::CredentialKind;
 use evermint_core::state::State;
 
 use crate::auth::caller::Call;
@@ -43,15 +40,12 @@ impl Operations {
         let target = workspace.map_or(RoleTarget::Everywhere, RoleTarget::from);
         call.require(Role::Reader, target)?;
         let state = self.replica.read(consistent).await?;
-        let start = page.after.clone().map_or(Bound::Unbounded, Bound::Excluded);
-        let rest = state.credentials.range((start, Bound::Unbounded));
-        let rest = rest.filter(|(_, c)| workspace.is_none_or(|w| *w == c.workspace));
-        let rest = rest.filter(|(_, c)| match c.kind() {
-            CredentialKind::Own | CredentialKind::Derived => true,
-            // Connectors and connections have their own lists.
-            CredentialKind::Template | CredentialKind::Connection(_) => false,
-        });
-        let (items, has_more) = page.take(rest.map(|(_, credential)| Arc::clone(credential)));
+        let rest = state
+            .credentials_of_named_providers_after(page.after.clone())
+            .filter(|credential| workspace.is_none_or(|w| *w == credential.workspace))
+            // Connectors have their own list.
+            .filter(|credential| !credential.is_template());
+        let (items, has_more) = page.take(rest.cloned());
         let next = items.last().filter(|_| has_more).map(|c| c.id.clone());
         Ok(List { items, next, state })
     }

@@ -4,7 +4,6 @@
 use std::collections::BTreeMap;
 
 use evermint_core::id::Workspace;
-use evermint_core::kind::ProviderKind;
 use evermint_core::profile::Scope;
 
 use crate::auth::caller::Call;
@@ -27,12 +26,13 @@ impl Operations {
         call.require(Role::Reader, RoleTarget::Anywhere)?;
         let state = self.state();
         let mut by_name: BTreeMap<&Workspace, ObjectCounts> = BTreeMap::new();
-        for provider in state.providers.values() {
+        for provider in state.named_providers() {
             let counts = by_name.entry(&provider.workspace).or_default();
-            match provider.record_kind() {
-                ProviderKind::Plain => counts.providers += 1,
-                ProviderKind::Connector(_) => counts.connectors += 1,
-                ProviderKind::Connection(_) => counts.connections += 1,
+            if provider.is_connector() {
+                counts.connectors += 1;
+                counts.connections += state.connection_count_of(provider.id);
+            } else {
+                counts.providers += 1;
             }
         }
 

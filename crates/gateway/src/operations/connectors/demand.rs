@@ -40,6 +40,9 @@ const BACKLOG_TIME: Duration = Duration::from_secs(20);
 /// Time after which a reader asks for a mint again.
 const DEMAND_INTERVAL: Duration = Duration::from_secs(1);
 
+/// Nearly all mints start within this time of becoming due, so their readers are not announced.
+const ANNOUNCEMENT_DELAY: Duration = Duration::from_millis(500);
+
 /// Interval between searches for expired tokens, and the least time since their expiry.
 const DROP_EVERY: Duration = Duration::from_secs(60);
 
@@ -48,14 +51,43 @@ impl Operations {
         self.demands.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Requests the next mint of a credential, if a read at this time should cause one. Does not
-    /// wait for the log.
+    /// Requests the next mint of a credential if a read at this time should cause one, and tells its
+    /// owner if the reader has no token. Does not wait for the log.
     ///
     /// Returns the time after which a reader who keeps waiting has to call this again, unless the
     /// credential changes first.
     pub(crate) fn demand(self: &Arc<Self>, credential: &Credential) -> Option<Duration> {
         let parent = self.blocking_parent(credential);
         let credential = parent.as_deref().unwrap_or(credential);
+
+        let next_request = self.request_mint(credential);
+        let next_announcement = self.announce_reader(credential);
+        next_request.into_iter().chain(next_announcement).min()
+    }
+
+    /// Lets an overdue mint overtake those whose readers have left. Returns when to do so again.
+    fn announce_reader(&self, credential: &Credential) -> Option<Duration> {
+        let (due_at, _) = credential.due()?;
+        let from = credential
+            .lacks_token_from()?
+            .max(due_at + ANNOUNCEMENT_DELAY);
+        let now = self.replica.now();
+        if now < from {
+            return Some(from.since(now));
+        }
+
+        // The parent's actor mints for a credential that borrows its tickets.
+        match credential.id.parent() {
+            Some(parent) if credential.borrows_tickets() => {
+                self.replica.view.announce_reader(&parent)
+            }
+            Some(_) | None => self.replica.view.announce_reader(&credential.id),
+        }
+        Some(DEMAND_INTERVAL)
+    }
+
+    /// Proposes `MintOnDemand` if it is time. Returns when to check that again.
+    fn request_mint(self: &Arc<Self>, credential: &Credential) -> Option<Duration> {
         let refresh = credential.refresh.as_ref()?;
 
         // Only connections, and credentials whose last mint has failed, mint on demand.
@@ -181,6 +213,8 @@ impl Operations {
             tokio::time::sleep(STOP_WAIT).await;
         });
         loop {
+            // Created before the state is read, so that no change in between is missed.
+            let own_change = self.wakeups.changed(&old.id);
             let state = self.state();
             let credential = state.credentials.get(&old.id);
             let awaited =
@@ -197,8 +231,16 @@ impl Operations {
             let next_demand = self.demand(credential).unwrap_or(DEMAND_INTERVAL);
             let next = Position(state.meta.position.0 + 1);
             drop(state);
+
+            // During an outage, thousands of readers wait here. The entries about other
+            // credentials must not wake them all.
+            let wait = left.min(next_demand).min(DEMAND_INTERVAL);
+            let changed = async {
+                view.reached(next, wait).await;
+                own_change.await;
+            };
             tokio::select! {
-                _ = view.reached(next, left.min(next_demand).min(DEMAND_INTERVAL)) => {}
+                _ = tokio::time::timeout(wait, changed) => {}
                 () = &mut stopped => return,
             }
         }
@@ -216,9 +258,7 @@ impl Operations {
                 continue;
             }
             let before = self.replica.now().minus(DROP_EVERY);
-            let expired = state
-                .connection_credentials()
-                .filter(|c| c.value.iter().any(|value| value.is_expired(before)));
+            let expired = state.connections_expiring(UnixMs(0)..=before);
             let expired: Vec<_> = expired.map(|credential| credential.id.clone()).collect();
             drop(state);
             for batch in expired.chunks(BATCH_MAX) {

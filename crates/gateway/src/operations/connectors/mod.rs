@@ -76,7 +76,7 @@ impl Operations {
             drop(state);
             self.delete_connections(&permit, id, keeps_grants).await?;
             let state = self.state();
-            let remaining = state.connections_of(id, "").count();
+            let remaining = state.connection_count_of(id) as usize;
             if remaining > 0 {
                 return Ok(unfinished(remaining, state));
             }

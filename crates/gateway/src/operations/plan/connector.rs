@@ -6,6 +6,7 @@
 //! a subdomain, that a connector leaves to its users.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use evermint_core::command::{
     AmendConnector, AmendRefresh, ApplyPlan, Command, CreateConnector, CreateProvider, Refusal,
@@ -20,6 +21,7 @@ use evermint_core::profile::refresh::RefreshRequest;
 use evermint_core::profile::tenant::Tenancy;
 use evermint_core::provider::Provider;
 use evermint_core::strategy::Strategy;
+use evermint_core::time::UnixMs;
 use evermint_core::version::Feature;
 
 use super::grant::contested_secrets;
@@ -30,6 +32,9 @@ use super::stages::{Merged, Steps};
 use super::{CANARIES_MAX, Planner};
 use crate::error::{self, Error};
 use crate::operations::connectors::user_keys::check_server_stays;
+
+/// The number of first users, and of recently minted ones, among whom the canaries are chosen.
+const CANDIDATES_MAX: usize = 1_000;
 
 const DAY_MS: u64 = 86_400_000;
 
@@ -374,18 +379,38 @@ impl Planner<'_> {
             return Ok(Vec::new());
         }
 
-        let mut candidates = Vec::from_iter(
-            self.state
-                .connections_of(connector.id, "")
-                .filter_map(|user| {
-                    let credential = &**self.state.sole_credential(user)?;
-                    let refresh = credential.refresh.as_ref()?;
-                    let is_fit = is_accepted(refresh)
-                        && !refresh.is_logging_in()
-                        && !self.state.has_former_client(credential);
-                    is_fit.then_some((credential, refresh))
-                }),
-        );
+        let is_fit = |credential: &&Arc<Credential>| {
+            credential.connector() == Some(connector.id)
+                && credential
+                    .refresh
+                    .iter()
+                    .any(|r| is_accepted(r) && !r.is_logging_in())
+                && !self.state.has_former_client(credential)
+        };
+
+        // Of a million users, look only at the first ones and at those who minted last. A cluster
+        // that tests in place has to find the connection of its last test, wherever that is.
+        let limit = if self.state.has(Feature::PendingAmendments) {
+            CANDIDATES_MAX
+        } else {
+            usize::MAX
+        };
+        let first = self
+            .state
+            .connections_of(connector.id, "")
+            .filter_map(|user| self.state.sole_credential(user));
+        let recent = self
+            .state
+            .connections_expiring(UnixMs(0)..=UnixMs(u64::MAX))
+            .rev();
+        let mut seen = BTreeSet::new();
+        let mut candidates: Vec<_> = first
+            .filter(is_fit)
+            .take(limit)
+            .chain(recent.filter(is_fit).take(limit))
+            .filter(|credential| seen.insert(credential.id.provider))
+            .filter_map(|credential| Some((&**credential, credential.refresh.as_ref()?)))
+            .collect();
 
         // The best candidate is sorted last.
         candidates.sort_by_key(|(credential, refresh)| {

@@ -72,14 +72,22 @@ impl ReadGroups {
         group.reads.count += 1;
     }
 
-    /// Returns the groups that are due at `due_by`, as many as fit into one command. Forgets the
-    /// due ones that have had no reads since their last record.
-    fn due(&self, due_by: UnixMs) -> (Vec<GroupKey>, Vec<(Origin, ClientReads)>) {
+    /// Returns the groups that are due at `due_by`. Forgets the due ones that have had no reads since
+    /// their last record.
+    fn due(&self, due_by: UnixMs) -> Vec<GroupKey> {
         let mut groups = self.lock();
         groups.retain(|_, group| group.due > due_by || group.reads.count > 0);
         let due = groups.iter().filter(|(_, group)| group.due <= due_by);
-        let due = due.map(|(key, group)| (key.clone(), (group.by.clone(), group.reads.clone())));
-        due.take(READS_MAX).unzip()
+        due.map(|(key, _)| key.clone()).collect()
+    }
+
+    /// The reads of these groups so far.
+    fn reads(&self, keys: &[GroupKey]) -> (Vec<GroupKey>, Vec<(Origin, ClientReads)>) {
+        let groups = self.lock();
+        keys.iter()
+            .filter_map(|key| groups.get_key_value(key))
+            .map(|(key, group)| (key.clone(), (group.by.clone(), group.reads.clone())))
+            .unzip()
     }
 
     /// Subtracts the reads that were recorded. Those that arrived during the write stay for the
@@ -116,11 +124,12 @@ impl Operations {
     }
 
     async fn write_client_reads(&self, due_by: UnixMs) {
-        while self.state().has(Feature::ClientReads) {
-            let (keys, mut reads) = self.client_reads.due(due_by);
-            if reads.is_empty() {
-                return;
-            }
+        if !self.state().has(Feature::ClientReads) {
+            return;
+        }
+
+        for batch in self.client_reads.due(due_by).chunks(READS_MAX) {
+            let (keys, mut reads) = self.client_reads.reads(batch);
             if !self.state().has(Feature::InvolvedRecords) {
                 for (_, group) in &mut reads {
                     group.provider_id = None;

@@ -200,8 +200,7 @@ fn selected_by_labels<'s>(
                 .filter(selects),
         ),
         None => state
-            .providers
-            .values()
+            .named_providers()
             .filter(selects)
             .take(limit::CREDENTIALS)
             .collect(),

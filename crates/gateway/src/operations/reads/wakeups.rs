@@ -23,7 +23,7 @@ impl Default for Wakeups {
 
 impl Wakeups {
     /// Completes after the first change of the credential since this call.
-    pub(super) fn changed(&self, id: &CredentialId) -> Notified<'_> {
+    pub(crate) fn changed(&self, id: &CredentialId) -> Notified<'_> {
         self.signal(id).notified()
     }
 

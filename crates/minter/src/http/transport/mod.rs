@@ -261,6 +261,8 @@ impl Transport {
             Some(Ok(answer)) => {
                 if answer.status.is_server_error() {
                     permit.failed();
+                } else if answer.status == reqwest::StatusCode::TOO_MANY_REQUESTS {
+                    permit.throttled();
                 } else {
                     permit.succeeded();
                 }

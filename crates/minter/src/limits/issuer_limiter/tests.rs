@@ -2,9 +2,12 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use evermint_core::time::UnixMs;
 use futures::future::join_all;
 
 use super::*;
+
+mod overload;
 
 fn limiters(change: impl FnOnce(&mut Config)) -> IssuerLimiters {
     let mut config = Config::default();
@@ -18,6 +21,17 @@ fn requester(workspace: &str, app: u64) -> Requester {
         app,
         is_suspect: false,
     }
+}
+
+fn urgency(priority: Priority, needed_by: u64) -> Urgency {
+    Urgency {
+        priority,
+        needed_by: UnixMs(needed_by),
+    }
+}
+
+fn scheduled(needed_by: u64) -> Urgency {
+    urgency(Priority::Scheduled, needed_by)
 }
 
 const LONG_WAIT: Duration = Duration::from_secs(3600);
@@ -148,17 +162,16 @@ async fn wait_behind(are_keep_alives: bool, workspace: &str, is_keep_alive: bool
     let limiter = limiters(|_| ()).for_issuer("issuer");
     let admit = |workspace: &str, is_keep_alive: bool, needed_by| {
         let (limiter, requester) = (Arc::clone(&limiter), requester(workspace, 0));
-        async move {
-            if is_keep_alive {
-                limiter.admit_keep_alive(requester, needed_by).await
-            } else {
-                limiter.admit(requester, needed_by).await
-            }
-        }
+        let priority = if is_keep_alive {
+            Priority::Background
+        } else {
+            Priority::Scheduled
+        };
+        limiter.admit(requester, urgency(priority, needed_by))
     };
     let mut backlog = tokio::task::JoinSet::new();
     for _ in 0..1_000 {
-        let permit = admit("a", are_keep_alives, UnixMs(0));
+        let permit = admit("a", are_keep_alives, 0);
         backlog.spawn(async {
             let _permit = permit.await;
             sleep(Duration::from_secs(1)).await;
@@ -166,7 +179,7 @@ async fn wait_behind(are_keep_alives: bool, workspace: &str, is_keep_alive: bool
     }
     sleep(Duration::from_millis(2_500)).await;
     let began = Instant::now();
-    admit(workspace, is_keep_alive, UnixMs(1)).await;
+    admit(workspace, is_keep_alive, 1).await;
     began.elapsed()
 }
 
@@ -183,7 +196,7 @@ async fn admissions(limiter: Arc<IssuerLimiter>, count: usize, began: Instant) -
     let mut times = Vec::new();
     for _ in 0..count {
         Arc::clone(&limiter)
-            .admit(requester("a", 0), UnixMs(0))
+            .admit(requester("a", 0), scheduled(0))
             .await
             .succeeded();
         times.push(began.elapsed().as_millis());
@@ -316,7 +329,7 @@ async fn one_mint_tests_an_issuer_that_is_down_and_the_others_follow_when_it_is_
     join_all((0..100).map(|n| {
         let (limiter, tests) = (limiters.for_issuer("a"), &tests);
         async move {
-            let permit = limiter.admit(requester("a", 0), UnixMs(100 - n)).await;
+            let permit = limiter.admit(requester("a", 0), scheduled(100 - n)).await;
             // The issuer is back after a minute.
             if began.elapsed() > Duration::from_secs(60) {
                 return permit.succeeded();
@@ -414,7 +427,7 @@ fn keep_failing(
         tokio::spawn(async move {
             loop {
                 let permit = Arc::clone(&limiter)
-                    .admit(requester.clone(), UnixMs(0))
+                    .admit(requester.clone(), scheduled(0))
                     .await;
                 requests.fetch_add(1, Ordering::SeqCst);
                 sleep(latency).await;
@@ -435,7 +448,7 @@ async fn longest_wait(limiter: &Arc<IssuerLimiter>, healthy: Requester) -> Durat
         sleep(Duration::from_secs(5)).await;
         let began = Instant::now();
         Arc::clone(limiter)
-            .admit(healthy.clone(), UnixMs(1))
+            .admit(healthy.clone(), scheduled(1))
             .await
             .succeeded();
         longest = longest.max(began.elapsed());
@@ -548,7 +561,7 @@ async fn one_app_uses_all_unreserved_slots_in_the_order_of_urgency() {
     let began = Instant::now();
 
     let mints = (0..140).map(|number| {
-        let admission = Arc::clone(&limiter).admit(requester("a", 0), UnixMs(number));
+        let admission = Arc::clone(&limiter).admit(requester("a", 0), scheduled(number));
         async move {
             let permit = admission.await;
             assert_eq!(began.elapsed().as_secs(), number / 14);

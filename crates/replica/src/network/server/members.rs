@@ -147,10 +147,7 @@ impl Replica for ServerState {
             last_membership: members.into(),
         };
 
-        let receiving = tokio::time::timeout(local.timing.snapshot, receive(messages));
-        let received = receiving.await;
-        let data =
-            received.map_err(|_| Status::deadline_exceeded("the snapshot took too long"))??;
+        let data = receive(messages, local.timing.snapshot).await?;
         check_history(
             local,
             header.vote,
@@ -301,6 +298,18 @@ impl Replica for ServerState {
         let handler = handler.ok_or_else(|| Status::unavailable("the replica is starting"))?;
         let payload = handler(&request.payload).into();
         Ok(Response::new(wire::ShareResponse { payload }))
+    }
+
+    async fn announce_readers(
+        &self,
+        request: Request<wire::AnnounceReadersRequest>,
+    ) -> Result<Response<wire::Empty>, Status> {
+        let (_, extensions, request) = request.into_parts();
+        let local = self.authorize(&extensions, request.envelope.as_ref(), MessageKind::Call)?;
+        let credentials = decode(&request.credentials)
+            .map_err(|_| unreadable(UnreadableBytes::Damaged("a list of credentials")))?;
+        local.readers.deliver(credentials);
+        Ok(Response::new(wire::Empty {}))
     }
 
     async fn read_index(
@@ -483,14 +492,19 @@ fn lacks_data() -> Status {
     Status::unavailable("this replica, or the candidate, lacks committed entries")
 }
 
-/// Assembles a snapshot from the chunks that follow its header.
+/// Assembles a snapshot from the chunks that follow its header. Each may take `chunk_timeout`, so a
+/// slow link does not limit the size of the state.
 async fn receive(
     mut messages: Streaming<wire::InstallSnapshotRequest>,
+    chunk_timeout: std::time::Duration,
 ) -> Result<SnapshotData, Status> {
     let bad = |e: evermint_core::record::BadRecord| Status::data_loss(e.to_string());
     let mut assembly = Assembly::default();
     loop {
-        match messages.message().await?.and_then(|m| m.part) {
+        let message = tokio::time::timeout(chunk_timeout, messages.message()).await;
+        let message =
+            message.map_err(|_| Status::deadline_exceeded("the snapshot has stalled"))??;
+        match message.and_then(|m| m.part) {
             Some(Part::Chunk(chunk)) => {
                 let added =
                     evermint_runtime::compute(move || assembly.add(chunk).map(|()| assembly));

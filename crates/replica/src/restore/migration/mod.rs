@@ -91,7 +91,9 @@ pub async fn migrate(config: &Config, directories: &[PathBuf]) -> Result<Migrate
     let credentials = state.credentials.clone();
     let keep_refreshing = |state: &mut State, restarted: &mut Restarted| {
         if missing.is_empty() {
-            state.credentials = credentials;
+            for (id, credential) in credentials {
+                state.set_credential(&id, Some(credential));
+            }
             restarted.stopped.clear();
         }
     };
@@ -298,7 +300,7 @@ impl Migration {
                 && refresh.health.verdict == Verdict::InDoubt
             {
                 refresh.health.remedy = "authorize again; otherwise the old token is tried once at the end of the waiting time".to_owned();
-                self.state.credentials.insert(id, Arc::new(credential));
+                self.state.set_credential(&id, Some(Arc::new(credential)));
             }
         }
     }

@@ -103,6 +103,15 @@ pub(crate) struct Digest {
 }
 
 impl Digest {
+    /// The digest of a table that has only this record.
+    pub(crate) fn of_record(table: &str, key: &[u8], value: &[u8]) -> Self {
+        let mut digest = Self::default();
+        for (_, bytes) in split(table, key, value) {
+            digest.add(weight_of(&bytes));
+        }
+        digest
+    }
+
     pub(crate) fn add(&mut self, weight: u64) {
         self.chunks = self.chunks.wrapping_add(1);
         self.sum = self.sum.wrapping_add(weight);

@@ -20,9 +20,6 @@ use super::table::Table;
 /// Version of the tables. A store with another one is refused.
 const FORMAT: u32 = 1;
 
-/// How often sled reclaims space; without an interval, it reclaims none.
-const RECLAIM_EVERY_MS: u64 = 500;
-
 const META: &str = "meta";
 const FORMAT_KEY: &[u8] = b"format";
 
@@ -198,10 +195,12 @@ fn sync_all(path: &Path) -> io::Result<()> {
 /// Opens sled. Tries once more without sled's own snapshot files: they only shorten recovery, and
 /// sled fails if one is incomplete.
 fn open_sled(path: &Path, cache: u64) -> Result<sled::Db, StoreError> {
+    // sled's background thread moves pages to reclaim space, for minutes after the last write. Without
+    // it, sled reclaims only while it is written to, so the recorder replaces a store that has grown.
     let config = sled::Config::new()
         .path(path)
         .cache_capacity(cache)
-        .flush_every_ms(Some(RECLAIM_EVERY_MS));
+        .flush_every_ms(None);
     let mut without_snapshots = false;
     loop {
         let config = config.clone();

@@ -39,8 +39,9 @@ use crate::storage::activity::DiskActivity;
 use crate::storage::durable::slots::SlotFile;
 use crate::storage::durable::{Hold, StoreError};
 
-/// Maximum size of an append message in bytes, unless it has only one entry.
-pub(crate) const READ_BYTES_MAX: usize = 2 * 1024 * 1024;
+/// Maximum size of an append message in bytes, unless it has only one entry. A follower applies
+/// nothing before the whole message has arrived, which takes a second at 2 Mbit/s.
+pub(crate) const READ_BYTES_MAX: usize = 256 * 1024;
 
 /// The log of one replica.
 pub(crate) struct LogStore {

@@ -1,8 +1,8 @@
 //! The checkpoint: the whole state at one log entry, in a file that is replaced as a whole.
 //!
 //! The log is purged only up to the checkpoint, so both together always have the state. The file
-//! consists of [frames](frame): a [`Header`], one for the key and one for the value of each record,
-//! and an empty one.
+//! consists of [frames](frame): a [`Header`], one for the key and one for the value of each record or
+//! [pack](pack), and an empty one.
 
 use std::fs::{self, File};
 use std::io::{self, BufReader, Write as _};
@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex};
 
 use evermint_core::encoding::{decode, encode};
 use evermint_core::id::InstallationId;
-use evermint_core::record::{BadRecord, Key};
+use evermint_core::record::BadRecord;
 use evermint_core::state::State;
 use evermint_failpoint::{Point, reach};
 use serde::{Deserialize, Serialize};
@@ -21,6 +21,7 @@ use crate::mutex::lock;
 use crate::raft::stored::{Members, StoredLogId};
 use crate::raft::{LogId, SnapshotMeta};
 use crate::storage::durable::{Damage, Hold, StoreError, frame, remove, sync_dir};
+use crate::storage::pack::{self, Record, Sequence};
 
 /// A checkpoint is synced in parts of this length, so that syncs of the log do not wait for all of
 /// it.
@@ -81,7 +82,7 @@ impl Checkpoint {
     /// Reads the state. Without a checkpoint file, that is the empty state. Blocks.
     pub(crate) fn read(&self) -> Result<(SnapshotMeta, State), StoreError> {
         let mut state = State::default();
-        let meta = self.each_record(|key, value| state.load(&Key::from_bytes(key)?, value))?;
+        let meta = self.each_record(|key, value| pack::load(&mut state, key, value).map(drop))?;
         Ok((meta, state))
     }
 
@@ -151,15 +152,23 @@ impl Checkpoint {
         };
         let (mut file, mut part) = (File::create(path)?, Vec::new());
         frame::append(&mut part, &[&encode(&header)]);
+        let append = |part: &mut Vec<u8>, record: Option<Record>| {
+            if let Some((key, value)) = record {
+                frame::append(part, &[&key]);
+                frame::append(part, &[&value]);
+            }
+        };
+
+        let mut sequence = Sequence::for_state(state);
         for (key, value) in state.records() {
-            frame::append(&mut part, &[&key.to_bytes()]);
-            frame::append(&mut part, &[&value]);
+            append(&mut part, sequence.add(&key, value));
             if part.len() >= PART_BYTES {
                 file.write_all(&part)?;
                 file.sync_data()?;
                 part.clear();
             }
         }
+        append(&mut part, sequence.finish());
         frame::append(&mut part, &[]);
         file.write_all(&part)?;
         file.sync_all()

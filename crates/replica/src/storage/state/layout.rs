@@ -6,7 +6,12 @@
 //! [`Meta::grouped_since`](evermint_core::state::Meta::grouped_since) keep their own rows until
 //! they are removed.
 //!
-//! The rows depend only on the state, so replicas with equal states have equal digests.
+//! These rows depend only on the state, so replicas with equal states have equal
+//! [digests](super::content).
+//!
+//! A table that is written from scratch has its providers and credentials in [packs](pack) instead.
+//! A pack is never changed: a record that changes later gets its own row, which takes precedence. If
+//! it is removed, that row is empty.
 
 use std::collections::BTreeSet;
 
@@ -14,15 +19,19 @@ use evermint_core::encoding::{decode, encode};
 use evermint_core::id::Position;
 use evermint_core::record::{BadRecord, Key};
 use evermint_core::state::State;
+use evermint_core::version::Feature;
 use serde_bytes::ByteBuf;
 
 use crate::storage::durable::TableChange;
+use crate::storage::pack::{self, Packer};
 
 /// First byte of the key of a row with one record. Groups sort after these rows, so that the
 /// feature level is read first.
 pub(crate) const SINGLE: u8 = b'r';
 const AUDIT: u8 = b's';
 const ANSWERS: u8 = b't';
+/// Packs sort last, so that the rows that override their records are read first.
+const PACK: u8 = b'u';
 
 /// The number of consecutive audit numbers or positions in one group. That many audit records fill
 /// about one chunk. This is part of the stored format.
@@ -30,7 +39,7 @@ const GROUP_LEN: u64 = 16;
 
 /// Identifies a row. A group is named by its first audit number or position.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum TableRow {
+pub(super) enum TableRow {
     Single(Key),
     Audit(u64),
     Answers(u64),
@@ -54,68 +63,138 @@ impl TableRow {
         })
     }
 
-    /// The change that gives the row its content in `state`.
-    fn change(&self, state: &State) -> TableChange {
+    pub(super) fn key(&self) -> Vec<u8> {
+        match self {
+            Self::Single(key) => [&[SINGLE], &key.to_bytes()[..]].concat(),
+            Self::Audit(first) => [&[AUDIT], &first.to_be_bytes()[..]].concat(),
+            Self::Answers(first) => [&[ANSWERS], &first.to_be_bytes()[..]].concat(),
+        }
+    }
+
+    /// The content of the row in `state`; `None` if it has no records.
+    pub(super) fn value(&self, state: &State) -> Option<Vec<u8>> {
         let record = |key: &Key| {
             let is_here = Self::for_key(state, key)? == *self;
             is_here.then(|| state.record(key))?
         };
-        let (kind, first, keys): (_, _, Vec<_>) = match *self {
-            Self::Single(ref key) => {
-                return ([&[SINGLE], &key.to_bytes()[..]].concat(), record(key));
-            }
-            Self::Audit(first) => (
-                AUDIT,
-                first,
-                (first..first + GROUP_LEN).map(Key::Audit).collect(),
-            ),
+        let keys: Vec<_> = match *self {
+            Self::Single(ref key) => return record(key),
+            Self::Audit(first) => (first..first + GROUP_LEN).map(Key::Audit).collect(),
             Self::Answers(first) => {
                 let requests = state.answered_in(Position(first)..Position(first + GROUP_LEN));
-                (ANSWERS, first, requests.map(Key::Answer).collect())
+                requests.map(Key::Answer).collect()
             }
         };
+
         let records: Vec<(ByteBuf, ByteBuf)> = keys
             .iter()
             .filter_map(|key| record(key).map(|value| (key.to_bytes().into(), value.into())))
             .collect();
-        let value = (!records.is_empty()).then(|| encode(&records));
-        ([&[kind], &first.to_be_bytes()[..]].concat(), value)
+        (!records.is_empty()).then(|| encode(&records))
+    }
+
+    /// The change that gives the row its content in `state`.
+    pub(super) fn change(&self, state: &State) -> TableChange {
+        let empty = self.packed_key(state).map(|_| Vec::new());
+        (self.key(), self.value(state).or(empty))
+    }
+
+    /// The key of the row's record, if a pack may contain it.
+    fn packed_key(&self, state: &State) -> Option<&Key> {
+        match self {
+            Self::Single(key @ (Key::Provider(_) | Key::Credential(_)))
+                if state.has(Feature::PackedRecords) =>
+            {
+                Some(key)
+            }
+            Self::Single(_) | Self::Audit(_) | Self::Answers(_) => None,
+        }
     }
 }
 
-/// The changes that turn the rows of `old` into those of `new`. `keys` has to contain each record
-/// that differs.
-pub(crate) fn changes<'a>(
-    old: &State,
-    new: &'a State,
-    keys: &[Key],
-) -> impl Iterator<Item = TableChange> + use<'a> {
-    let rows = keys
-        .iter()
-        .flat_map(|key| [old, new].map(|state| TableRow::for_key(state, key)));
-    let rows: BTreeSet<_> = rows.flatten().collect();
-    rows.into_iter().map(|row| row.change(new))
+/// The rows in which `old` and `new` may differ. `keys` has to contain each record that differs.
+pub(super) fn changed_rows(old: &State, new: &State, keys: &[Key]) -> BTreeSet<TableRow> {
+    // The lineage is recorded outside of `apply`, which does not report that.
+    keys.iter()
+        .chain([&Key::Meta])
+        .flat_map(|key| [old, new].map(|state| TableRow::for_key(state, key)))
+        .flatten()
+        .collect()
+}
+
+/// All rows of a state.
+pub(super) fn rows(state: &State) -> impl Iterator<Item = TableRow> {
+    let mut groups = BTreeSet::new();
+    state
+        .keys()
+        .filter_map(|key| TableRow::for_key(state, &key))
+        .filter(move |row| matches!(row, TableRow::Single(_)) || groups.insert(row.key()))
 }
 
 /// The changes that write `state` into an empty table.
-pub(crate) fn rows(state: &State) -> impl Iterator<Item = TableChange> {
-    let rows: BTreeSet<_> = state
-        .keys()
-        .filter_map(|key| TableRow::for_key(state, &key))
-        .collect();
-    rows.into_iter().map(|row| row.change(state))
+pub(super) fn first_changes(state: &State) -> impl Iterator<Item = TableChange> {
+    let mut rows = rows(state).fuse();
+    let mut packer = Packer::default();
+    let mut packs = 0_u64;
+    let mut pack_row = move |pack| {
+        packs += 1;
+        ([&[PACK], &packs.to_be_bytes()[..]].concat(), Some(pack))
+    };
+
+    std::iter::from_fn(move || {
+        for row in &mut rows {
+            let Some(key) = row.packed_key(state) else {
+                return Some(row.change(state));
+            };
+            if let Some(value) = state.record(key)
+                && let Some(pack) = packer.add(&key.to_bytes(), &value)
+            {
+                return Some(pack_row(pack));
+            }
+        }
+        packer.finish().map(&mut pack_row)
+    })
 }
 
-/// Adds the records of one row to `state`.
-pub(crate) fn load(state: &mut State, key: &[u8], value: &[u8]) -> Result<(), BadRecord> {
-    if let [SINGLE, key @ ..] = key {
-        return state.load(&Key::from_bytes(key)?, value);
+/// Builds a state from the rows of a table, which have to come in the order of their keys.
+#[derive(Default)]
+pub(super) struct Loader {
+    pub(super) state: State,
+    /// The records that a pack may still contain, although they have been removed.
+    removed: BTreeSet<Key>,
+}
+
+impl Loader {
+    /// Adds the records of one row.
+    pub(super) fn add(&mut self, key: &[u8], value: &[u8]) -> Result<(), BadRecord> {
+        match key {
+            [SINGLE, key @ ..] if value.is_empty() => {
+                self.removed.insert(Key::from_bytes(key)?);
+                Ok(())
+            }
+            [SINGLE, key @ ..] => self.state.load(&Key::from_bytes(key)?, value),
+            [PACK, ..] => pack::unpack(value, |key, value| {
+                let key = Key::from_bytes(key)?;
+                if self.has_own_row(&key) {
+                    return Ok(());
+                }
+                self.state.load(&key, value)
+            }),
+            _ => {
+                let records: Vec<(ByteBuf, ByteBuf)> = decode(value)
+                    .map_err(|e| BadRecord::Damaged(format!("a group of records {e}")))?;
+                records
+                    .iter()
+                    .try_for_each(|(key, value)| self.state.load(&Key::from_bytes(key)?, value))
+            }
+        }
     }
-    let records: Vec<(ByteBuf, ByteBuf)> =
-        decode(value).map_err(|e| BadRecord::Damaged(format!("a group of records {e}")))?;
-    records
-        .iter()
-        .try_for_each(|(key, value)| state.load(&Key::from_bytes(key)?, value))
+
+    fn has_own_row(&self, key: &Key) -> bool {
+        self.removed.contains(key)
+            || matches!(key, Key::Provider(id) if self.state.providers.contains_key(id))
+            || matches!(key, Key::Credential(id) if self.state.credentials.contains_key(id))
+    }
 }
 
 #[cfg(test)]
@@ -135,7 +214,7 @@ mod tests {
 
     const ANSWERS_KEPT: u128 = ANSWERS_MAX as u128;
 
-    /// A state, and a table that follows it through [`changes`].
+    /// A state, and a table that follows it through [`changed_rows`].
     #[derive(Default)]
     struct Mirror {
         state: State,
@@ -163,19 +242,20 @@ mod tests {
             let proposals: Vec<_> = requests.into_iter().map(propose).collect();
             let old = self.state.clone();
             let (_, keys) = apply_all(&mut self.state, &proposals, UnixMs(1));
-            let changes: Vec<_> = changes(&old, &self.state, &keys).collect();
-            let count = changes.len();
-            self.table.extend(changes);
+            let rows = changed_rows(&old, &self.state, &keys);
+            let count = rows.len();
+            self.table
+                .extend(rows.iter().map(|row| row.change(&self.state)));
             self.table.retain(|_, value| value.is_some());
             assert!(
-                self.table == rows(&self.state).collect(),
+                self.table == first_changes(&self.state).collect(),
                 "a snapshot has other rows"
             );
-            let mut loaded = State::default();
+            let mut loaded = Loader::default();
             for (key, value) in &self.table {
-                load(&mut loaded, key, value.as_ref().unwrap()).unwrap();
+                loaded.add(key, value.as_ref().unwrap()).unwrap();
             }
-            assert!(loaded == self.state, "a restart loads another state");
+            assert!(loaded.state == self.state, "a restart loads another state");
             count
         }
 

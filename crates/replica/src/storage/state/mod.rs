@@ -2,7 +2,10 @@
 //! rebuilt.
 
 pub(crate) mod checkpoint;
+mod content;
 mod layout;
 pub(crate) mod rebuild;
 pub(crate) mod recorder;
 pub(crate) mod tables;
+#[cfg(test)]
+mod tests;

@@ -2,12 +2,14 @@
 //! thread.
 //!
 //! Nothing waits for these writes: after a crash, the log is applied again from the checkpoint. So
-//! the changes of many entries are written together, each record once. After each write, the digest
-//! of the store is published, so that replicas can compare their states.
+//! the changes of many entries are written together, each record once, and the less often the larger
+//! the state is. The same thread follows the [digest](super::content) of the state much more closely,
+//! so that replicas can compare their states.
 //!
 //! A failure of the store does not stop the replica either. The store is deleted, which leaves the
 //! space on a full disk to the log, and it is written again from memory when there is room.
 
+use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
@@ -16,17 +18,19 @@ use std::time::Duration;
 use evermint_core::id::InstallationId;
 use evermint_core::port::Touched;
 use evermint_core::state::State;
+use evermint_core::version::Feature;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
-use super::layout;
+use super::content::Content;
+use super::layout::{self, TableRow};
 use super::rebuild::StorePlace;
 use super::tables::{FirstState, StoredState, write_rows};
 use crate::mutex::lock;
 use crate::raft::SnapshotMeta;
 use crate::raft::digests::StateDigest;
-use crate::storage::durable::{Damage, Hold, StoreError, bytes_in, remove};
+use crate::storage::durable::{Damage, Digest, Hold, Store, StoreError, Table, bytes_in, remove};
 use crate::storage::format::STORE;
 use crate::storage::probe::has_room_for;
 use crate::storage::view::Views;
@@ -34,14 +38,27 @@ use crate::storage::view::Views;
 /// Minimum time between a failure of the store and the attempt to write it again.
 const REBUILD_DELAY: Duration = Duration::from_secs(5);
 
-/// Minimum time between two writes. A record that changes several times in this time is written
-/// once. The store is also synced at this interval, so that its dirty pages do not pile up in front
-/// of a sync of the log.
-const WRITE_EVERY: Duration = Duration::from_secs(1);
+/// Changes are collected for this long before the writer takes them and updates the digest.
+const COLLECT_TIME: Duration = Duration::from_secs(1);
 
-/// The records are also written when the index of the newest entry is a multiple of this: replicas
-/// can compare only digests of the same state.
+/// The writer also takes them when the index of the newest entry is a multiple of this: replicas can
+/// compare only digests of the same state.
 const DIGEST_EVERY: u64 = 64;
+
+/// The time between two writes to sled grows by this much per credential, from [`COLLECT_TIME`] up to
+/// [`WRITE_INTERVAL_MAX`]. Each write replaces the same few rows, such as the counters. sled then
+/// reclaims their space by rewriting the whole page of each credential that was written beside them.
+const WRITE_INTERVAL_EACH: Duration = Duration::from_millis(3);
+const WRITE_INTERVAL_MAX: Duration = Duration::from_secs(30);
+
+/// This many changed rows are written without waiting for the interval.
+const UNWRITTEN_ROWS_MAX: usize = 32_768;
+
+/// How much a store may exceed the size that its content explains, before it is replaced.
+const SPARE_BYTES: u64 = 16 * 1024 * 1024;
+
+/// Without packs, sled needs up to this many times the size of its rows.
+const UNPACKED_OVERHEAD: u64 = 4;
 
 /// The newest state, and the records that changed since the last write.
 pub(crate) struct RecordChanges {
@@ -110,15 +127,20 @@ impl Recorder {
         views: Arc<Views>,
         rewrites: Rewrites,
     ) -> Result<Self, StoreError> {
+        let (meta, state) = (first.meta().clone(), first.state().clone());
+        let stored = match first {
+            FirstState::Stored(stored) => Some(OpenTable::from(stored)),
+            FirstState::Unwritten { .. } => None,
+        };
         let writer = Writer {
-            meta: first.meta().clone(),
-            state: first.state().clone(),
-            stored: match first {
-                FirstState::Stored(stored) => Some(stored),
-                FirstState::Unwritten { .. } => None,
-            },
+            meta,
+            state,
+            content: None,
+            stored,
+            unwritten: BTreeSet::new(),
+            written_at: None,
+            rebuilt_bytes: 0,
             failure: None,
-            synced_at: None,
             home,
             views,
         };
@@ -151,16 +173,41 @@ impl Recorder {
     }
 }
 
-/// Keeps the store up to date.
+/// A store that is being written. It does not keep the state that it contains, which is outdated
+/// between two writes.
+struct OpenTable {
+    table: Table,
+    store: Store,
+    digest: Digest,
+}
+
+impl From<StoredState> for OpenTable {
+    fn from(stored: StoredState) -> Self {
+        Self {
+            table: stored.table,
+            store: stored.store,
+            digest: stored.digest,
+        }
+    }
+}
+
+/// Keeps the digest and the store up to date.
 struct Writer {
     /// The newest state that it was given.
     meta: SnapshotMeta,
     state: Arc<State>,
+    /// The sums over `state`; `None` while they have to be calculated from scratch.
+    content: Option<Content>,
     /// `None` while the store has to be written from scratch.
-    stored: Option<StoredState>,
+    stored: Option<OpenTable>,
+    /// The rows in which the store differs from `state`.
+    unwritten: BTreeSet<TableRow>,
+    /// When the last write began.
+    written_at: Option<Instant>,
+    /// The size of the store after this process last wrote it from scratch.
+    rebuilt_bytes: u64,
     /// The time of the last failure, and the size of the store then.
     failure: Option<(Instant, u64)>,
-    synced_at: Option<Instant>,
     home: StoreHome,
     views: Arc<Views>,
 }
@@ -171,39 +218,76 @@ impl Writer {
         mut queue: mpsc::UnboundedReceiver<Arc<PendingWrite>>,
         rewrites: Rewrites,
     ) {
-        self.publish_digest();
-        let mut next_write = Instant::now();
+        let mut next_take = Instant::now();
         loop {
-            // sled keeps removed records in its free space, so only new files are free of deleted
-            // secrets.
-            let index = self.meta.last_log_id.map(|id| id.index);
-            let rewrite = lock(&rewrites).take_if(|rewrite| Some(rewrite.index) <= index);
-            if rewrite.is_some() {
-                self.close();
-            }
-            if self.stored.is_none() && self.may_rebuild() {
-                self.attempt(Self::rebuild);
-            }
-            if let Some(rewrite) = rewrite
-                && self.stored.is_some()
-            {
-                // The replica may be stopping.
-                let _ = rewrite.done.send(());
+            self.rebuild_if_needed(&rewrites);
+            if self.content.is_none() {
+                self.content = Some(Content::of_state(&self.state));
+                self.publish_digest();
             }
 
             let pending = match timeout(IDLE_POLL, queue.recv()).await {
-                Ok(Some(pending)) => pending,
-                Ok(None) => return,
-                Err(_) => continue,
+                Ok(Some(pending)) => Some(pending),
+                Ok(None) => return self.attempt(Self::write),
+                Err(_) => None,
             };
+            if let Some(pending) = pending {
+                let _ = timeout_at(next_take, pending.collecting.cancelled()).await;
+                next_take = Instant::now() + COLLECT_TIME;
 
-            let _ = timeout_at(next_write, pending.collecting.cancelled()).await;
-            next_write = Instant::now() + WRITE_EVERY;
-
-            let changes = lock(&pending.changes).take();
-            if let Some(changes) = changes {
-                self.attempt(|writer| writer.write(changes));
+                let changes = lock(&pending.changes).take();
+                if let Some(changes) = changes {
+                    self.follow(changes);
+                }
             }
+
+            if self.is_write_due() {
+                self.attempt(Self::write);
+                self.close_if_bloated();
+            }
+        }
+    }
+
+    /// Writes the store from scratch if there is none, or if deleted secrets have to be erased.
+    fn rebuild_if_needed(&mut self, rewrites: &Rewrites) {
+        // sled keeps removed records in its free space, so only new files are free of deleted
+        // secrets.
+        let index = self.meta.last_log_id.map(|id| id.index);
+        let rewrite = lock(rewrites).take_if(|rewrite| Some(rewrite.index) <= index);
+        if rewrite.is_some() {
+            self.close();
+        }
+
+        if self.stored.is_none() && self.may_rebuild() {
+            self.attempt(Self::rebuild);
+        }
+        if let Some(rewrite) = rewrite
+            && self.stored.is_some()
+        {
+            // The replica may be stopping.
+            let _ = rewrite.done.send(());
+        }
+    }
+
+    /// Takes a newer state, publishes its digest, and notes the rows that the store lacks.
+    fn follow(&mut self, changes: RecordChanges) {
+        self.meta = changes.meta;
+        let old = std::mem::replace(&mut self.state, changes.state);
+        let Touched::Keys(mut keys) = changes.touched else {
+            self.content = None;
+            return self.close();
+        };
+
+        keys.sort();
+        keys.dedup();
+        let rows = layout::changed_rows(&old, &self.state, &keys);
+        if let Some(content) = &mut self.content {
+            content.update(&old, &self.state, rows.iter());
+        }
+        self.publish_digest();
+
+        if self.stored.is_some() {
+            self.unwritten.extend(rows);
         }
     }
 
@@ -212,7 +296,6 @@ impl Writer {
         let panicked = |_| Err(Damage::new("state store", "sled panicked").into());
         let Err(error) = catch_unwind(AssertUnwindSafe(|| step(self))).unwrap_or_else(panicked)
         else {
-            self.publish_digest();
             return;
         };
 
@@ -236,29 +319,56 @@ impl Writer {
             cache: self.home.cache,
             hold: &self.home.hold,
         };
-        self.stored = Some(place.create(
+        let stored = place.create(
             self.home.installation,
             self.meta.clone(),
             self.state.clone(),
-        )?);
+        )?;
+
+        self.stored = Some(stored.into());
+        self.rebuilt_bytes = bytes_in(place.path);
         self.failure = None;
         Ok(())
     }
 
     /// Closes a store that is about to be replaced.
     fn close(&mut self) {
+        self.unwritten.clear();
         if let Some(stored) = self.stored.take() {
             stored.store.set_sound(false);
         }
     }
 
-    fn write(&mut self, changes: RecordChanges) -> Result<(), StoreError> {
-        self.meta = changes.meta;
-        self.state = changes.state;
-        let Touched::Keys(mut keys) = changes.touched else {
+    /// Closes the store if outdated rows take most of its space. It has at least doubled since it was
+    /// last replaced, so the cost of replacing it is proportional to the writes since then.
+    fn close_if_bloated(&mut self) {
+        let mut explained = self.content.map_or(0, |content| content.bytes);
+        if !self.state.has(Feature::PackedRecords) {
+            explained *= UNPACKED_OVERHEAD;
+        }
+
+        let limit = explained.max(2 * self.rebuilt_bytes) + SPARE_BYTES;
+        let bytes = bytes_in(&self.home.data_dir.join(STORE));
+        if bytes > limit {
+            tracing::debug!(bytes, limit, "replacing the state store to reclaim space");
             self.close();
+        }
+    }
+
+    fn is_write_due(&self) -> bool {
+        let credentials = u32::try_from(self.state.credentials.len()).unwrap_or(u32::MAX);
+        let interval = (WRITE_INTERVAL_EACH * credentials).clamp(COLLECT_TIME, WRITE_INTERVAL_MAX);
+        let has_waited = self.written_at.is_none_or(|at| at.elapsed() >= interval);
+
+        self.unwritten.len() >= UNWRITTEN_ROWS_MAX || (has_waited && !self.unwritten.is_empty())
+    }
+
+    /// Writes the changed rows, and syncs the store.
+    fn write(&mut self) -> Result<(), StoreError> {
+        let rows = std::mem::take(&mut self.unwritten);
+        if rows.is_empty() {
             return Ok(());
-        };
+        }
 
         // The store counts as unsound during the write. After an error, it is dropped without the
         // mark of a clean close, so it is never trusted again.
@@ -267,40 +377,34 @@ impl Writer {
         };
         stored.store.set_sound(false);
 
-        keys.sort();
-        keys.dedup();
-        let rows = layout::changes(&stored.state, &self.state, &keys);
+        self.written_at = Some(Instant::now());
+        let changes = rows.iter().map(|row| row.change(&self.state));
         write_rows(
             &stored.store,
             &stored.table,
-            rows,
+            changes,
             &self.meta,
             &mut stored.digest,
         )?;
-        if self.synced_at.is_none_or(|at| at.elapsed() >= WRITE_EVERY) {
-            stored.store.sync()?;
-            self.synced_at = Some(Instant::now());
-        }
+        stored.store.sync()?;
 
-        stored.meta = self.meta.clone();
-        stored.state = self.state.clone();
         stored.store.set_sound(true);
         self.stored = Some(stored);
         Ok(())
     }
 
     fn publish_digest(&self) {
-        if let Some(stored) = &self.stored
-            && let Some(index) = stored.index()
-        {
-            let sum = stored.digest.sum;
-            self.views.digests().add(StateDigest { index, sum });
+        if let Some((content, applied)) = self.content.zip(self.meta.last_log_id) {
+            self.views.digests().add(StateDigest {
+                index: applied.index,
+                sum: content.digest,
+            });
         }
     }
 }
 
 impl RecordChanges {
-    /// Whether all replicas write the state at this index, so that their digests can be compared.
+    /// Whether all replicas calculate a digest at this index, so that they can compare them.
     fn are_compared(&self) -> bool {
         self.meta
             .last_log_id
@@ -327,7 +431,6 @@ mod tests {
 
     use super::*;
     use crate::raft::stored::StoredLogId;
-    use crate::storage::durable::Store;
 
     #[tokio::test]
     async fn large_changes_reach_the_store_and_the_states_between_writes_are_dropped() {

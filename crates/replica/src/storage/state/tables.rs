@@ -27,6 +27,9 @@ const BATCH_ROWS: usize = 256;
 /// it.
 const SYNC_BYTES: usize = 2 * 1024 * 1024;
 
+/// The beginning of each table's name, which the checksums of its rows cover.
+pub(super) const TABLE_LABEL: &str = "sm";
+
 const TABLE_NUMBER: &[u8] = b"machine";
 const INSTALLATION: &[u8] = b"installation";
 /// This key sorts before the keys of all [rows](layout).
@@ -46,8 +49,7 @@ pub(crate) struct StoredState {
 pub(crate) enum FirstState {
     /// The store has it.
     Stored(StoredState),
-    /// Only the checkpoint has it. Writing it into the store takes several times as long as reading
-    /// it.
+    /// Only the checkpoint has it. It is written into the store while the replica is serving.
     Unwritten {
         meta: SnapshotMeta,
         state: Arc<State>,
@@ -116,7 +118,13 @@ impl StoredState {
         let table = store.table(&table_name(old + 1))?;
         let mut digest = Digest::default();
         if meta.last_log_id.is_some() {
-            write_rows(&store, &table, layout::rows(&state), &meta, &mut digest)?;
+            write_rows(
+                &store,
+                &table,
+                layout::first_changes(&state),
+                &meta,
+                &mut digest,
+            )?;
         }
 
         let pointer = (old + 1).to_be_bytes().to_vec();
@@ -166,7 +174,7 @@ fn table_number(store: &Store) -> Result<u64, StoreError> {
 }
 
 fn table_name(table_number: u64) -> String {
-    format!("sm-{table_number}")
+    format!("{TABLE_LABEL}-{table_number}")
 }
 
 fn encode_summary(meta: &SnapshotMeta, digest: Digest) -> Vec<u8> {
@@ -214,10 +222,10 @@ fn read_rows(table: &Table) -> Result<(State, TableSummary), StoreError> {
 
     let start = [layout::SINGLE];
     let mut records = table.range(Bound::Included(&start), Bound::Unbounded);
-    let mut state = State::default();
+    let mut loader = layout::Loader::default();
     for record in &mut records {
         let (key, value) = record?;
-        layout::load(&mut state, &key, &value).map_err(|e| match e {
+        loader.add(&key, &value).map_err(|e| match e {
             BadRecord::Newer(newer) => newer.into(),
             BadRecord::Damaged(problem) => StoreError::from(damage(problem)),
         })?;
@@ -234,5 +242,5 @@ fn read_rows(table: &Table) -> Result<(State, TableSummary), StoreError> {
     if found != summary.digest {
         return Err(damage("a record is stale".to_owned()).into());
     }
-    Ok((state, summary))
+    Ok((loader.state, summary))
 }

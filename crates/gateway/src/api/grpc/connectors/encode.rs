@@ -31,18 +31,25 @@ struct Login {
 }
 
 impl Services {
-    /// Encodes connectors with the counts of their connections. Counting scans all credentials,
-    /// once per call.
+    /// Encodes connectors with the counts of their connections.
     pub(super) fn connectors(&self, state: &State, all: &[Arc<Provider>]) -> Vec<v1::Connector> {
-        let mut summaries = Summary::of_all(state);
-        let encoded = all.iter().filter_map(|connector| {
-            self.connector(
-                state,
-                connector,
-                &summaries.remove(&connector.id).unwrap_or_default(),
-            )
-        });
-        encoded.collect()
+        let encode = self.connector_encoder(state);
+        all.iter()
+            .filter_map(|connector| encode(connector))
+            .collect()
+    }
+
+    /// Returns a function that encodes any connector of `state`, and counts their problems only once.
+    pub(super) fn connector_encoder(
+        &self,
+        state: &State,
+    ) -> impl Fn(&Provider) -> Option<v1::Connector> {
+        let summaries = Summary::of_all(state);
+        move |connector| {
+            let without_users = Summary::default();
+            let summary = summaries.get(&connector.id).unwrap_or(&without_users);
+            self.connector(state, connector, summary)
+        }
     }
 
     /// The login settings of a connector: those of its profile, unless the connector overrides
@@ -139,6 +146,7 @@ impl Services {
             redirect_uri: redirect_uri.unwrap_or_default(),
             refused_keys: counts.refused_keys,
             connections: counts.all,
+            connections_to_reschedule: state.connections_to_reschedule(provider.id),
             needs_reauthorization: counts.ended,
             failing: counts.failing,
             version: provider.version,

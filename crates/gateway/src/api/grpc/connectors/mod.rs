@@ -76,9 +76,11 @@ impl Connectors for Services {
         let list = self
             .operations
             .list_connectors(&call, workspace.as_ref(), page)?;
+        let (connectors, next_page_token) =
+            page::fill_by_age(&list, self.connector_encoder(&list.state));
         Ok(Response::new(v1::ListConnectorsResponse {
-            connectors: self.connectors(&list.state, &list.items),
-            next_page_token: page::token(list.next),
+            connectors,
+            next_page_token,
         }))
     }
 
@@ -211,14 +213,14 @@ impl Connectors for Services {
             .operations
             .list_connections(&call, &connector, prefix, page, wanted);
         let list = list.await?;
-        let connections = list
-            .items
-            .iter()
-            .filter_map(|c| self.connection(&list.state, c));
+        let (connections, last) = page::fill(&list.items, |c| self.connection(&list.state, c));
+        let next = last
+            .and_then(|connection| connection.user())
+            .or(list.next.as_ref());
 
         Ok(Response::new(v1::ListConnectionsResponse {
-            connections: connections.collect(),
-            next_page_token: encode::page_token(list.next.as_ref()),
+            connections,
+            next_page_token: encode::page_token(next),
             server_time_ms: list.state.date(now).0,
         }))
     }

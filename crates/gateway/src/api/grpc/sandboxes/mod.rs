@@ -120,13 +120,13 @@ impl Sandboxes for Services {
         let list = self
             .operations
             .list_sandboxes(&call, workspace.as_ref(), page, is_wanted)?;
-        let sandboxes = list.items.iter();
+        let (sandboxes, next_page_token) = page::fill_by_age(&list, |sandbox| {
+            Some(self.encode_sandbox(&list.state, sandbox))
+        });
 
         Ok(Response::new(v1::ListSandboxesResponse {
-            sandboxes: sandboxes
-                .map(|s| self.encode_sandbox(&list.state, s))
-                .collect(),
-            next_page_token: page::token(list.next),
+            sandboxes,
+            next_page_token,
         }))
     }
 

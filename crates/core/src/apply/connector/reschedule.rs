@@ -1,0 +1,142 @@
+//! Reschedules the connections that a change of their connector affects.
+//!
+//! A connector can have a million connections, and a replica applies no other entry while it
+//! rewrites them. So the change itself handles only the first batch, and leaves a [`Reschedule`] in
+//! the state. A replica then proposes one command for each further batch, which lets any other
+//! replica continue after a crash.
+
+use crate::apply::Tx;
+use crate::apply::refresh::make_due;
+use crate::command::{Done, Outcome, UpdateConnector};
+use crate::connector::{BATCH_MAX, Reschedule};
+use crate::credential::{Credential, Phase, Verdict};
+use crate::id::ProviderId;
+use crate::version::Feature;
+
+/// Maximum number of connections that one command looks at. It changes at most [`BATCH_MAX`].
+const EXAMINED_MAX: usize = 4 * BATCH_MAX;
+
+impl Tx<'_> {
+    /// Begins to reschedule misconfigured connections after a new configuration, those that a
+    /// restore has stopped, and idle ones if the keep-alive interval `is_sooner`.
+    pub(super) fn reschedule_connections(&mut self, command: &UpdateConnector, is_sooner: bool) {
+        let connector = command.id;
+        let has_misconfigured = self
+            .state
+            .connection_verdicts()
+            .any(|(of, verdict, _)| of == connector && verdict == Verdict::Misconfigured);
+        let mut reschedule = Reschedule {
+            retries_misconfigured: command.template.is_some() && has_misconfigured,
+            resumes: command.resume,
+            shortens_keep_alive: is_sooner,
+            ..Reschedule::default()
+        };
+        if reschedule == Reschedule::default() {
+            return;
+        }
+
+        if !self.state.has(Feature::BatchedReschedules) {
+            // Replicas of earlier releases change all connections here, in this order.
+            for stored in self.state.credentials.clone().values() {
+                if stored.connector() == Some(connector)
+                    && let Some(credential) = self.rescheduled(stored, &reschedule)
+                {
+                    self.put_credential(credential);
+                }
+            }
+            return;
+        }
+
+        // Start again at the first user, and finish the work of an earlier change on the way.
+        if let Some(earlier) = self.state.meta.reschedules.remove(&connector) {
+            reschedule.retries_misconfigured |= earlier.retries_misconfigured;
+            reschedule.resumes |= earlier.resumes;
+            reschedule.shortens_keep_alive |= earlier.shortens_keep_alive;
+        }
+        self.reschedule_batch(connector, reschedule);
+    }
+
+    /// Reschedules the next batch, if a change is under way.
+    pub(crate) fn continue_reschedule(&mut self, connector: ProviderId) -> Outcome {
+        let Some(reschedule) = self.state.meta.reschedules.remove(&connector) else {
+            return Ok(Done::Changed(false));
+        };
+        let resumes = reschedule.resumes;
+        self.reschedule_batch(connector, reschedule);
+
+        // A changed client may wait for a test by a connection that has only now been resumed.
+        let is_finished = !self.state.meta.reschedules.contains_key(&connector);
+        if resumes
+            && is_finished
+            && let Ok(template) = self
+                .connector(connector)
+                .and_then(|c| self.sole_credential(&c))
+        {
+            self.wake_canary(&template.id);
+            self.replace_lost_canaries(&template.id);
+        }
+        Ok(Done::Changed(true))
+    }
+
+    /// Reschedules one batch of connections, and stores the change if any are left.
+    fn reschedule_batch(&mut self, connector: ProviderId, mut reschedule: Reschedule) {
+        let mut changed = Vec::new();
+        let mut next_user = None;
+        let rest = self.state.connections_of(connector, &reschedule.next_user);
+        for (examined, connection) in rest.enumerate() {
+            if examined == EXAMINED_MAX || changed.len() == BATCH_MAX {
+                next_user = connection.user().map(ToString::to_string);
+                break;
+            }
+            reschedule.examined += 1;
+            if let Some(stored) = self.state.sole_credential(connection) {
+                changed.extend(self.rescheduled(stored, &reschedule));
+            }
+        }
+
+        for credential in changed {
+            self.put_credential(credential);
+        }
+        if let Some(next_user) = next_user {
+            reschedule.next_user = next_user;
+            self.state.meta.reschedules.insert(connector, reschedule);
+        }
+    }
+
+    /// The new version of a connection; `None` if the change does not affect it.
+    fn rescheduled(&self, stored: &Credential, change: &Reschedule) -> Option<Credential> {
+        let old = stored.refresh.as_ref()?;
+        let may_be_repaired =
+            change.retries_misconfigured && old.health.verdict == Verdict::Misconfigured;
+        let is_resumed = change.resumes && old.is_restored();
+
+        // An earlier order to resume can be merged with a later, shorter interval.
+        let is_running =
+            !old.health.is_final || (is_resumed && self.state.has(Feature::BatchedReschedules));
+        let is_resting = stored.phase == Phase::Idle && old.failures == 0 && is_running;
+        let used_at = old.last_mint_at.unwrap_or(old.health.since);
+        let sooner = (change.shortens_keep_alive && is_resting)
+            .then(|| self.keep_alive_at(stored, old, used_at))
+            .filter(|at| *at < old.due_at);
+        if !may_be_repaired && !is_resumed && sooner.is_none() {
+            return None;
+        }
+
+        let mut refresh = old.clone();
+        if may_be_repaired {
+            make_due(&mut refresh, self.stamp.at);
+        }
+        if is_resumed {
+            let verdict = match refresh.last_mint_at {
+                Some(_) => Verdict::Fresh,
+                None => Verdict::Pending,
+            };
+            refresh.health = self.health(verdict, String::new(), String::new());
+        }
+        refresh.due_at = sooner.unwrap_or(refresh.due_at);
+        Some(Credential {
+            refresh: Some(refresh),
+            ..stored.clone()
+        })
+    }
+}
