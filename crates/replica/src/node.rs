@@ -13,7 +13,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use evermint_core::audit::Origin;
 use evermint_core::command::{Answer, ChooseVoters, Command, Done, Kind, Refusal, RemoveReplica};
-use evermint_core::id::{Position, ReplicaId, SessionId, TicketId};
+use evermint_core::id::{CredentialId, Position, ReplicaId, SessionId, TicketId};
 use evermint_core::port::{LeaderContact, ProposeError, Proposer, StateUpdate, StateView};
 use evermint_core::state::State;
 use evermint_core::time::{CalendarMs, UnixMs};
@@ -43,7 +43,7 @@ use crate::network::raft::Network;
 use crate::network::security::{ClusterDate, Security};
 use crate::network::server::ServerState;
 use crate::network::transport::Listener;
-use crate::network::{heartbeat, search, server, stable_position};
+use crate::network::{heartbeat, readers, search, server, stable_position};
 use crate::raft::instance::{self, Raft};
 use crate::raft::{leader_tasks, leadership, propose};
 use crate::status;
@@ -260,6 +260,7 @@ impl Node {
         // The remaining background tasks run until the replica stops.
         node.spawn("heartbeats", heartbeat::run);
         node.spawn("read leases", stable_position::run);
+        node.spawn("waiting readers", readers::run);
         node.spawn("disk probe", move |local| {
             progress::probe_disk(local, config.data_dir.clone())
         });
@@ -587,6 +588,14 @@ impl StateView for Node {
 
     fn report_journal(&self, works: bool) {
         self.0.local.journal_fails.store(!works, Ordering::Relaxed);
+    }
+
+    fn announce_reader(&self, credential: &CredentialId) {
+        self.0.local.readers.add(credential);
+    }
+
+    fn announced_readers(&self) -> BoxStream<'static, Vec<CredentialId>> {
+        self.0.local.readers.subscribe()
     }
 
     fn max_clock_lead(&self) -> Option<Duration> {
