@@ -18,6 +18,9 @@ use crate::storage::disk;
 const SMALL: usize = 100;
 const FRAME: usize = SMALL + 32;
 
+/// The length of a payload of which four fill a segment.
+const LARGE: usize = 1024 * 1024;
+
 struct Disk {
     dir: tempfile::TempDir,
     hold: Hold,
@@ -143,7 +146,7 @@ async fn a_log_is_there_again_after_a_restart() {
 async fn segments_are_read_truncated_and_purged_without_a_rest() {
     let mut disk = Disk::new();
     let mut log = disk.log();
-    append_sized(&mut log, 1, 0..14, READ_BYTES_MAX / 2).await;
+    append_sized(&mut log, 1, 0..14, LARGE).await;
     assert_eq!(disk.segments(), [0, 4, 8, 12]);
     assert_eq!(indices(&mut log).await, (0..14).collect::<Vec<_>>());
     for start in [0, 12] {
@@ -155,7 +158,7 @@ async fn segments_are_read_truncated_and_purged_without_a_rest() {
     log.queue.flush().await.unwrap();
     assert_eq!(disk.segments(), [6, 8]);
     let len = fs::metadata(disk.segment(6)).unwrap().len();
-    assert_eq!(len as usize, 2 * (READ_BYTES_MAX / 2 + 32));
+    assert_eq!(len as usize, 2 * (LARGE + 32));
     assert_eq!(indices(&mut log).await, [6, 7, 8, 9]);
 
     log.purge(id(2, 20)).await.unwrap();
@@ -251,7 +254,7 @@ async fn a_log_whose_last_entry_is_another_one_is_refused() {
 async fn a_hole_in_the_log_is_named() {
     let mut disk = Disk::new();
     let mut log = disk.log();
-    append_sized(&mut log, 1, 0..5, READ_BYTES_MAX).await;
+    append_sized(&mut log, 1, 0..5, 2 * LARGE).await;
     disk.close(log).await;
     fs::remove_file(disk.segment(2)).unwrap();
     assert_eq!(disk.damage(), "log entry 2: missing");
