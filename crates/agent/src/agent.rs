@@ -23,9 +23,10 @@ use crate::proxy::destination::Inner;
 use crate::proxy::hints::BlockedBy;
 use crate::server::{AgentServer, ConnectionKind, bind};
 use crate::state::{AgentState, Common};
-use crate::telemetry::findings::{Bypass, Finding};
+use crate::telemetry::findings::Finding;
 use crate::telemetry::names;
 use crate::telemetry::recorder::Recording;
+use crate::upstream::first_token;
 use crate::{local, system};
 
 /// A running agent. Stop it with [`Agent::shutdown`]; otherwise it ends with its runtime.
@@ -181,17 +182,61 @@ impl Agent {
             snapshot.credentials().next().is_some() || snapshot.routes().next().is_some();
         let recorder = self.state.recorder.as_ref();
         recorder.map_or_else(Vec::new, |recorder| {
-            recorder.findings.lines(has_tokens, self.likely_bypass())
+            recorder.findings.lines(has_tokens, self.is_isolated())
         })
     }
 
-    /// The kind of connection that would fail without the agent seeing it.
-    fn likely_bypass(&self) -> Option<Bypass> {
-        if self.state.program.get()?.is_isolated {
-            Some(Bypass::LocalService)
-        } else {
-            (!self.git_hosts().is_empty()).then_some(Bypass::SshRemote)
-        }
+    /// The causes of its program's failure that the agent can neither see nor rule out.
+    pub fn possible_causes(&self) -> Vec<String> {
+        let has_git_token = !self.git_hosts().is_empty();
+        let recorder = self.state.recorder.as_ref();
+        recorder.map_or_else(Vec::new, |recorder| {
+            recorder
+                .findings
+                .possible_causes(self.is_isolated(), has_git_token)
+        })
+    }
+
+    fn is_isolated(&self) -> bool {
+        let program = self.state.program.get();
+        program.is_some_and(|program| program.is_isolated)
+    }
+
+    /// The hosts that the program has called without a token, each with its port unless that is 80
+    /// or 443.
+    pub fn hosts_without_token(&self) -> Vec<String> {
+        let recorder = self.state.recorder.as_ref();
+        recorder.map_or_else(Vec::new, |recorder| recorder.findings.hosts_without_token())
+    }
+
+    /// Whether a credential of the sandbox may be sent to this host and port.
+    pub fn has_credential_for(&self, host: &str, port: u16) -> bool {
+        self.state.client.snapshot().binds(host, port)
+    }
+
+    /// The providers that have credentials in the sandbox.
+    pub fn providers(&self) -> BTreeSet<String> {
+        let snapshot = self.state.client.snapshot();
+        let names = snapshot.credentials().map(|c| c.provider().to_owned());
+        names.collect()
+    }
+
+    /// The providers with a credential that has no usable token.
+    pub fn providers_without_token(&self) -> BTreeSet<String> {
+        let snapshot = self.state.client.snapshot();
+        let lacking = snapshot
+            .credentials()
+            .filter(|c| !c.token().is_usable_now());
+        lacking.map(|c| c.provider().to_owned()).collect()
+    }
+
+    /// Waits at most `bound` until each credential of `provider` has a usable token.
+    pub async fn wait_for_tokens(&self, provider: &str, bound: Duration) {
+        first_token::wait(&self.state.client, bound, None, |snapshot| {
+            let mut credentials = snapshot.credentials();
+            credentials.any(|c| c.provider() == provider && !c.token().is_usable_now())
+        })
+        .await;
     }
 
     /// The providers that have credentials in the sandbox, but no route.

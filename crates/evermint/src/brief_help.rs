@@ -18,6 +18,25 @@ const OPTION_LINES_MAX: usize = 20;
 /// The width of an option's description, which is printed beside its name.
 const DESCRIPTION_COLUMNS: usize = 70;
 
+/// The command with too many options for the first ones to be the main ones.
+const RUN: &str = "agent run";
+
+/// The options that it shows.
+const RUN_OPTIONS: [&str; 9] = [
+    "sandbox",
+    "provider",
+    "isolate",
+    "read",
+    "write",
+    "env",
+    "allow-host",
+    "allow-local",
+    "verbose",
+];
+
+/// The width of their descriptions, with which a line has at most 100 characters.
+const RUN_DESCRIPTION_COLUMNS: usize = 65;
+
 /// Shortens the help of `command`, which is called as `path`, and that of its subcommands.
 pub(crate) fn shorten(command: Command, path: &str) -> Command {
     let example = example(path).unwrap_or_default();
@@ -25,6 +44,7 @@ pub(crate) fn shorten(command: Command, path: &str) -> Command {
         .split(' ')
         .filter_map(|word| word.strip_prefix("--"))
         .collect();
+    let is_run = path.ends_with(RUN);
     let mut options = 0;
     let mut lines = 0;
     let mut omitted = 0;
@@ -33,7 +53,12 @@ pub(crate) fn shorten(command: Command, path: &str) -> Command {
         if arg.is_hide_set() || arg.is_global_set() {
             return arg.hide(true);
         }
-        let description = wrap(arg.get_help());
+        let columns = if is_run {
+            RUN_DESCRIPTION_COLUMNS
+        } else {
+            DESCRIPTION_COLUMNS
+        };
+        let description = wrap_at(arg.get_help(), columns);
 
         let is_in_example = arg
             .get_long()
@@ -41,7 +66,13 @@ pub(crate) fn shorten(command: Command, path: &str) -> Command {
         if !(arg.is_positional() || arg.is_required_set() || is_in_example) {
             options += 1;
             lines += description.len();
-            if options > OPTIONS_MAX || lines > OPTION_LINES_MAX {
+            let is_shown = if is_run {
+                arg.get_long()
+                    .is_some_and(|long| RUN_OPTIONS.contains(&long))
+            } else {
+                options <= OPTIONS_MAX && lines <= OPTION_LINES_MAX
+            };
+            if !is_shown {
                 omitted += 1;
                 return arg.hide(true);
             }
@@ -83,12 +114,16 @@ fn without_details(arg: Arg) -> Arg {
 
 /// Splits a description into lines.
 pub(crate) fn wrap(text: Option<&StyledStr>) -> Vec<String> {
+    wrap_at(text, DESCRIPTION_COLUMNS)
+}
+
+fn wrap_at(text: Option<&StyledStr>, columns: usize) -> Vec<String> {
     let text = text.map(ToString::to_string).unwrap_or_default();
     let mut lines: Vec<String> = Vec::new();
 
     for word in text.split_whitespace() {
         match lines.last_mut() {
-            Some(line) if line.len() + word.len() < DESCRIPTION_COLUMNS => line.extend([" ", word]),
+            Some(line) if line.len() + word.len() < columns => line.extend([" ", word]),
             _ => lines.push(word.to_owned()),
         }
     }

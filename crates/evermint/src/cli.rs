@@ -25,7 +25,7 @@ use evermint_server::{serve, settings};
 use crate::host::connector::{self as host_connector, ConnectorCommand};
 use crate::host::replica_options::showing;
 use crate::host::{cluster, doctor, keygen, recovery, support_bundle};
-use crate::{brief_help, command_groups, completions, long_help, man};
+use crate::{brief_help, command_groups, completions, guessed_commands, long_help, man};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -49,6 +49,13 @@ pub struct Cli {
     command: TopCommand,
     #[arg(skip)]
     given: GivenOptions,
+}
+
+impl Cli {
+    /// The cluster that this command line selects.
+    pub(crate) async fn into_context(self) -> Result<ClientContext> {
+        ClientContext::new(&Box::pin(self.client.in_context(&self.given)).await?)
+    }
 }
 
 #[derive(Debug, Subcommand)]
@@ -205,6 +212,7 @@ where
         None => declared_command()
             .mut_subcommands(|command| command.defer(adjust_options))
             .try_get_matches_from(&args)
+            .map_err(|error| guessed_commands::add_tip(error, &args, declared_command))
             .map_err(|error| hide(reformat_help(&args, error)))?,
     };
     let mut cli = Cli::from_arg_matches(&matches)?;
@@ -362,6 +370,16 @@ async fn dispatch(cli: Cli) -> Result<ExitCode> {
     // The agent only deletes its own sandbox, and shares the terminal with a program.
     client.reports_cluster = !matches!(command, TopCommand::Agent(_));
 
+    if matches!(
+        command,
+        TopCommand::Provider(_)
+            | TopCommand::Connector(_)
+            | TopCommand::Apply(_)
+            | TopCommand::Diff(_)
+    ) {
+        hints::set_takes_provider_inputs();
+    }
+
     let context = || ClientContext::new(&client);
     match command {
         TopCommand::Up(args) => return Box::pin(args.run(&client, &given)).await,
@@ -391,7 +409,7 @@ async fn dispatch(cli: Cli) -> Result<ExitCode> {
         TopCommand::Audit(args) => args.run(&client).await?,
         TopCommand::Health(args) => args.run(&client).await?,
         TopCommand::Keygen(args) => args.run()?,
-        TopCommand::Completions(args) => args.run(self::command())?,
+        TopCommand::Completions(args) => return Box::pin(args.run(self::command())).await,
         TopCommand::Man(args) => args.run(self::command())?,
     }
     Ok(ExitCode::SUCCESS)

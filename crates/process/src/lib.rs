@@ -14,3 +14,4 @@ pub mod proxies;
 pub mod stdio;
 pub mod stop;
 mod system;
+mod terminal_log;

@@ -18,6 +18,7 @@ use tracing_subscriber::fmt::writer::BoxMakeWriter;
 
 use crate::exit::usage;
 use crate::log_queue::{LogQueue, write_patiently};
+use crate::terminal_log::TerminalLog;
 
 /// How long an exit waits for the last lines.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
@@ -48,15 +49,19 @@ pub enum LogFormat {
 
 /// Sends the events that `filter` selects to standard error.
 pub fn log_to_stderr(format: LogFormat, filter: &str) -> Result<()> {
-    log_to(BoxMakeWriter::new(|| QueuedLines), format, filter)
+    log_to(BoxMakeWriter::new(|| QueuedLines), format, filter, None)
 }
 
 /// Like [`log_to_stderr`], for a terminal that another program uses too. While that program draws
 /// the screen, which it does in raw mode, lines are held back, at most until the result is dropped.
-pub fn log_beside_program(format: LogFormat, filter: &str) -> Result<HeldLines> {
+///
+/// With `may_shorten`, text for a terminal has no times and module paths, and repeats no warning.
+pub fn log_beside_program(format: LogFormat, filter: &str, may_shorten: bool) -> Result<HeldLines> {
     let lines = Arc::new(SharedTerminal::default());
-    log_to(BoxMakeWriter::new(Arc::clone(&lines)), format, filter)?;
-    Ok(HeldLines(lines))
+    let short = (may_shorten && io::stderr().is_terminal()).then(TerminalLog::default);
+    let writer = BoxMakeWriter::new(Arc::clone(&lines));
+    log_to(writer, format, filter, short.clone())?;
+    Ok(HeldLines { lines, short })
 }
 
 /// Waits a few seconds at most until all queued lines are written. Call it before the process exits.
@@ -101,7 +106,18 @@ impl Write for QueuedLines {
 }
 
 /// Writes the held lines when it is dropped.
-pub struct HeldLines(Arc<SharedTerminal>);
+pub struct HeldLines {
+    lines: Arc<SharedTerminal>,
+    short: Option<TerminalLog>,
+}
+
+impl HeldLines {
+    /// What the last minute's warnings have told a person at a terminal. Empty for any other log.
+    pub fn recent_warnings(&self) -> Vec<String> {
+        let short = self.short.as_ref();
+        short.map(TerminalLog::recent_warnings).unwrap_or_default()
+    }
+}
 
 /// Only the newest lines are held.
 const HELD_MAX: usize = 200;
@@ -135,12 +151,17 @@ impl Write for &SharedTerminal {
 impl Drop for HeldLines {
     fn drop(&mut self) {
         // Queueing cannot fail.
-        let _ = (&*self.0).flush();
+        let _ = (&*self.lines).flush();
         QUEUE.drain(FLUSH_TIMEOUT.saturating_sub(QUEUE.stalled_for()));
     }
 }
 
-fn log_to(writer: BoxMakeWriter, format: LogFormat, filter: &str) -> Result<()> {
+fn log_to(
+    writer: BoxMakeWriter,
+    format: LogFormat,
+    filter: &str,
+    short: Option<TerminalLog>,
+) -> Result<()> {
     let filter = EnvFilter::try_new(filter)
         .map_err(|error| usage(format!("log_filter {filter:?}: {error}")))?;
     let lines = tracing_subscriber::fmt()
@@ -148,13 +169,14 @@ fn log_to(writer: BoxMakeWriter, format: LogFormat, filter: &str) -> Result<()> 
         // These would be written to standard error directly.
         .log_internal_errors(false)
         .with_writer(writer);
-    let set = match format {
-        LogFormat::Text => {
+    let set = match (format, short) {
+        (LogFormat::Text, Some(short)) => lines.event_format(short).try_init(),
+        (LogFormat::Text, None) => {
             let color = io::stderr().is_terminal()
                 && std::env::var_os("NO_COLOR").is_none_or(|v| v.is_empty());
             lines.with_ansi(color).try_init()
         }
-        LogFormat::Json => lines.json().flatten_event(true).try_init(),
+        (LogFormat::Json, _) => lines.json().flatten_event(true).try_init(),
     };
     set.map_err(|error| anyhow!("cannot set up logging: {error}"))?;
 

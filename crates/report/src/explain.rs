@@ -278,7 +278,7 @@ impl Explanation {
             }
             _ => match changes::untested(refresh) {
                 Some(change) => change.remedy().to_owned(),
-                None => format!("none needed; to mint now, run {rotate}"),
+                None => format!("no problem is known; to mint now, run {rotate}"),
             },
         }
     }

@@ -15,5 +15,6 @@ pub mod connectors;
 pub mod destinations;
 pub mod explain;
 pub mod page;
+pub mod providers;
 pub mod refused_key;
 pub mod words;

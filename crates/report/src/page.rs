@@ -144,10 +144,36 @@ impl Style {
     }
 }
 
+/// How much a page says. A view describes all forms at once, with [`Page::details`] and
+/// [`Page::summary`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Form {
+    /// Everything, in the layout on which scripts rely.
+    #[default]
+    Piped,
+    /// The same at a terminal, where a view may add a line.
+    Full,
+    /// Only the result and the next step, at a terminal.
+    Short,
+}
+
+impl Form {
+    /// This form if standard output is a terminal, and otherwise [`Form::Piped`].
+    #[must_use]
+    pub fn at_terminal(self) -> Self {
+        if std::io::stdout().is_terminal() {
+            self
+        } else {
+            Self::Piped
+        }
+    }
+}
+
 /// A text that grows line by line.
 #[derive(Clone, Debug)]
 pub struct Page {
     style: Style,
+    form: Form,
     now_ms: u64,
     text: String,
 }
@@ -157,8 +183,34 @@ impl Page {
     pub fn new(style: Style, now_ms: u64) -> Self {
         Self {
             style,
+            form: Form::Piped,
             now_ms,
             text: String::new(),
+        }
+    }
+
+    /// The same page in another form.
+    #[must_use]
+    pub fn in_form(self, form: Form) -> Self {
+        Self { form, ..self }
+    }
+
+    /// How much it says.
+    pub fn form(&self) -> Form {
+        self.form
+    }
+
+    /// Adds what the short form leaves out.
+    pub fn details(&mut self, render: impl FnOnce(&mut Self)) {
+        if self.form != Form::Short {
+            render(self);
+        }
+    }
+
+    /// Adds a line that only the short form has, in place of the details.
+    pub fn summary(&mut self, line: impl Into<Cell>) {
+        if self.form == Form::Short {
+            self.line(line);
         }
     }
 
@@ -382,6 +434,21 @@ mod tests {
         let mut page = page(None, false);
         page.fields(&[("name", "x".into()), ("workspace", Cell::none())]);
         assert_eq!(page.text(), "name       x\nworkspace  -\n");
+    }
+
+    #[test]
+    fn only_the_short_form_has_the_summary_in_place_of_the_details() {
+        for (form, expected) in [
+            (Form::Piped, "done\ndetail\n"),
+            (Form::Full, "done\ndetail\n"),
+            (Form::Short, "done\nsummary\n"),
+        ] {
+            let mut page = page(None, false).in_form(form);
+            page.line("done");
+            page.details(|page| page.line("detail"));
+            page.summary("summary");
+            assert_eq!(page.text(), expected, "{form:?}");
+        }
     }
 
     #[test]

@@ -4,6 +4,7 @@ import contextlib
 import itertools
 import json
 import os
+import re
 import shlex
 import shutil
 import signal
@@ -63,6 +64,25 @@ class Laptop:
         done = self.attempt(f"exec 2>&1\n{script}")
         assert done.returncode == 0
         return done.stdout
+
+    def run_at_terminal(self, script):
+        """Returns what a script that has to succeed leaves on the screen."""
+        screen, terminal = os.openpty()
+        streams = {"stdin": subprocess.DEVNULL, "stdout": terminal, "stderr": terminal}
+        shown = b""
+        with subprocess.Popen(**self.shell(f"export NO_COLOR=1\n{script}"), **streams, start_new_session=True) as shell:
+            os.close(terminal)
+            # Linux reports the end of the output as an error.
+            with contextlib.suppress(OSError):
+                while part := os.read(screen, 4096):
+                    shown += part
+        os.close(screen)
+
+        # A line of progress is erased.
+        text = re.sub(r"(?m)^.*\r\x1b\[K", "", shown.decode().replace("\r\n", "\n"))
+        print(f"$ {script}\n{text}")
+        assert shell.returncode == 0
+        return text
 
     def start_working(self):
         self.run(f"evermint up; evermint sandbox create work; {IDENTITY}; git config --global init.defaultBranch main")

@@ -21,6 +21,11 @@ def blocks(page):
     return [block for block in found if not block[0].startswith("cargo ")]
 
 
+def matches(output, shown):
+    """Whether the output has what a page shows, in which … stands for any text."""
+    return re.search(".*".join(re.escape(" ".join(part.split())) for part in shown.split("…")), " ".join(output.split()))
+
+
 @pytest.fixture
 def laptop(site):
     with new_laptop(site) as laptop:
@@ -32,9 +37,9 @@ def laptop(site):
 
 
 def test_getting_started_prints_what_it_shows(laptop):
-    printed = [(" ".join(laptop.run(script).split()), shown) for script, shown in blocks(GUIDE)]
+    printed = [(" ".join(laptop.run_at_terminal(script).split()), shown) for script, shown in blocks(GUIDE)]
     for output, shown in printed:
-        assert re.search(".*".join(re.escape(" ".join(part.split())) for part in shown.split("…")), output)
+        assert matches(output, shown)
     # The program runs once with the API key, and once on Vertex AI.
     assert sum(output.endswith(f"for this command {ANSWER}") for output, _ in printed) == 2
 
@@ -49,10 +54,13 @@ def test_an_api_key_is_stored_and_replaced(laptop):
 
 
 def test_the_readme(laptop):
-    example, *others = (script for script, _ in blocks((ROOT / "README.md").read_text()))
+    (example, shown), *others = blocks((ROOT / "README.md").read_text())
     up, _, _, run = example.splitlines()
     assert "--isolate" in run
-    assert laptop.run(example).split("created for this command")[1].strip() == ANSWER
+    output = laptop.run_at_terminal(example)
+    assert shown
+    assert matches(output, shown)
+    assert output.split("created for this command")[1].strip() == ANSWER
 
     laptop.kill_replica()
     assert "`evermint up`" in laptop.attempt(run).stderr
@@ -60,4 +68,4 @@ def test_the_readme(laptop):
 
     laptop.run("evermint provider create my-github " + PROVIDERS["github"].replace("server.key", "../app.pem"))
     laptop.run(f"evermint connector create {CONNECTOR}")
-    assert "/connect/" in [laptop.run(script) for script in others][-1]
+    assert "/connect/" in [laptop.run(script) for script, _ in others][-1]

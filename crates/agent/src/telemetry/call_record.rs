@@ -216,6 +216,7 @@ impl CallRecord {
         running.log();
 
         let call = &running.call;
+        running.recorder.findings.add_call(call);
         if call.status >= 400 && !call.provider.is_empty() && !running.has_finding {
             let mut text = format!(
                 "{} had the token of provider {}, and the API responded with status {}",

@@ -1,13 +1,22 @@
 //! What the agent has seen that may explain why its program failed. `agent run` prints it at the end.
 //!
-//! A call that succeeds only reads atomics here. Texts are built only for calls that fail.
+//! Each line states an observation, and has a remedy only if that observation implies it. What the
+//! agent cannot see is in [`Findings::possible_causes`], for `--verbose`.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Mutex, OnceLock, PoisonError};
 
+use evermint_client::Call;
+
 /// The most lines at the end of a run.
 pub const FINDINGS_MAX: usize = 3;
+
+/// The most hosts that are remembered for one sandbox.
+const HOSTS_MAX: usize = 32;
+
+/// The most hosts in one line.
+const LISTED_MAX: usize = 4;
 
 /// What the program has done at least once.
 #[derive(Clone, Copy)]
@@ -23,26 +32,6 @@ pub(crate) enum Reach {
     Request = 8,
     /// A request had the token of a provider that Azure's default credentials do not reach.
     UnofferedToken = 16,
-}
-
-/// A kind of connection that does not use the proxy.
-#[derive(Clone, Copy)]
-pub(crate) enum Bypass {
-    /// From an isolated program to `localhost`.
-    LocalService,
-    /// From git, in a sandbox with a token for a git host.
-    SshRemote,
-}
-
-impl Bypass {
-    fn hint(self) -> &'static str {
-        match self {
-            Self::LocalService => {
-                "with --isolate, a service on this machine needs --allow-local localhost:PORT"
-            }
-            Self::SshRemote => "git sends the token only to a remote with https://, not with SSH",
-        }
-    }
 }
 
 /// The kinds of failures, the most telling first. Only the newest of each kind is kept.
@@ -93,11 +82,24 @@ impl From<String> for Finding {
     }
 }
 
+/// What has happened to the calls to one host.
+#[derive(Default)]
+struct HostCalls {
+    /// The first provider whose token a call had; empty if none had one.
+    provider: String,
+    /// The agent's reason or the host's status, if the last call has failed.
+    failure: Option<String>,
+    /// Whether the agent has refused the last call.
+    is_blocked: bool,
+}
+
 #[derive(Default)]
 pub(crate) struct Findings {
     /// The bits of each [`Reach`] so far.
     reached: AtomicU8,
     failures: Mutex<BTreeMap<FindingKind, Finding>>,
+    /// By host, with its port unless that is 80 or 443.
+    hosts: Mutex<BTreeMap<String, HostCalls>>,
     /// The providers for Azure whose tokens default credentials yield only in an isolated program.
     unoffered_providers: OnceLock<Vec<String>>,
 }
@@ -134,8 +136,36 @@ impl Findings {
         failures.insert(kind, finding);
     }
 
+    /// Notes the host and the result of a call.
+    pub(crate) fn add_call(&self, call: &Call) {
+        let mut hosts = self.hosts.lock().unwrap_or_else(PoisonError::into_inner);
+        if hosts.len() < HOSTS_MAX && !call.host.is_empty() && !hosts.contains_key(&call.host) {
+            hosts.insert(call.host.clone(), HostCalls::default());
+        }
+        let Some(seen) = hosts.get_mut(&call.host) else {
+            return;
+        };
+
+        if seen.provider.is_empty() {
+            seen.provider.clone_from(&call.provider);
+        }
+        seen.is_blocked = call.status == 403 && !call.reason.is_empty();
+        seen.failure = match (call.status, call.reason.as_str()) {
+            (..400, "") => None,
+            (status, "") => Some(format!("status {status}")),
+            (_, reason) => Some(reason.to_owned()),
+        };
+    }
+
+    /// The hosts that the program has called, but never with a token.
+    pub(crate) fn hosts_without_token(&self) -> Vec<String> {
+        let hosts = self.hosts.lock().unwrap_or_else(PoisonError::into_inner);
+        let tokenless = hosts.iter().filter(|(_, seen)| seen.provider.is_empty());
+        tokenless.map(|(host, _)| host.clone()).collect()
+    }
+
     /// The lines for a program that has failed. `has_tokens` says whether it could have used any.
-    pub(crate) fn lines(&self, has_tokens: bool, bypass: Option<Bypass>) -> Vec<Finding> {
+    pub(crate) fn lines(&self, has_tokens: bool, is_isolated: bool) -> Vec<Finding> {
         let failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
         let mut lines: Vec<Finding> = failures
             .iter()
@@ -146,46 +176,90 @@ impl Findings {
             .collect();
 
         if lines.is_empty() && has_tokens {
-            lines.extend(self.unused_tokens(bypass));
+            lines.extend(self.progress(is_isolated).map(Finding::from));
         }
-        lines.extend(self.unused_azure_provider());
         lines.truncate(FINDINGS_MAX);
         lines
     }
 
-    /// The SDK fails without asking the agent, so only the missing call shows this cause.
-    fn unused_azure_provider(&self) -> Option<Finding> {
-        let provider = self.unoffered_providers.get()?.first()?;
-        if self.has_reached(Reach::UnofferedToken) {
-            return None;
-        }
-
-        let text = format!(
-            "no call used provider {provider}; if the program uses DefaultAzureCredential or \
-             AzureCliCredential, add --isolate, so that they get its token"
-        );
-        Some(text.into())
-    }
-
-    /// How far the program got, if it has used no token.
-    fn unused_tokens(&self, bypass: Option<Bypass>) -> Option<Finding> {
-        let text = if self.has_reached(Reach::Token) {
-            return None;
-        } else if self.has_reached(Reach::Handshake) && !self.has_reached(Reach::Request) {
+    /// How far the program got, if no call has failed at a provider's host.
+    fn progress(&self, is_isolated: bool) -> Option<String> {
+        let text = if self.has_reached(Reach::Handshake) && !self.has_reached(Reach::Request) {
             "the program connected to the agent but sent no request, so it probably does not trust \
              the agent's CA; let it use the certificates in $SSL_CERT_FILE"
         } else if self.has_reached(Reach::Call) {
-            "none of the program's calls used a provider's token; add -v to see where they went, and \
-             which variables it had"
+            return self.called_hosts();
+        } else if is_isolated {
+            "no call reached the agent; --isolate hides what --read, --write, --env or --allow-local do not name"
         } else {
-            let hint = bypass.map(|bypass| format!("{}; ", bypass.hint()));
-            &format!(
-                "none of the program's calls reached the agent: it stopped before its first call, \
-                 or it ignores HTTPS_PROXY or does not pass it on to a child process; {}add -v to \
-                 see which variables it had",
-                hint.unwrap_or_default()
-            )
+            "no call reached the agent (-v lists possible causes)"
         };
-        Some(text.to_owned().into())
+        Some(text.to_owned())
+    }
+
+    /// Lists the hosts, those with a failure first. `None` if all of them got a token. Blocked hosts
+    /// are left out, because the command line lists them with their remedy.
+    fn called_hosts(&self) -> Option<String> {
+        let hosts = self.hosts.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut called = Vec::from_iter(hosts.iter().filter(|(_, seen)| !seen.is_blocked));
+        if called.iter().all(|(_, seen)| !seen.provider.is_empty()) {
+            return None;
+        }
+        called.sort_by_key(|(_, seen)| seen.failure.is_none());
+
+        let mut parts = Vec::new();
+        for (host, seen) in called.iter().take(LISTED_MAX) {
+            let provider = match seen.provider.as_str() {
+                "" => "no provider".to_owned(),
+                name => format!("provider {name}"),
+            };
+            parts.push(match &seen.failure {
+                Some(failure) => format!("{host} ({provider}; {failure})"),
+                None => format!("{host} ({provider})"),
+            });
+        }
+        if called.len() > LISTED_MAX {
+            parts.push("and others (-v shows all)".to_owned());
+        }
+
+        let text = format!("the program called {}", parts.join(", "));
+        Some(text.replace(char::is_control, " "))
+    }
+
+    /// The causes of a failure that the agent can neither see nor rule out.
+    pub(crate) fn possible_causes(&self, is_isolated: bool, has_git_token: bool) -> Vec<String> {
+        let failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_unexplained = failures
+            .keys()
+            .all(|kind| *kind == FindingKind::GitChallenge);
+
+        let mut causes = Vec::new();
+        if is_unexplained && is_isolated {
+            causes.push(
+                "with --isolate, the program needs --read PATH or --write PATH for files outside the \
+                 project, --env NAME for your variables, and --allow-local localhost:PORT for a \
+                 service on this machine",
+            );
+        }
+        if is_unexplained && !self.has_reached(Reach::Token) {
+            causes.push(
+                "the program ignores HTTPS_PROXY, or does not pass its variables on to a child process",
+            );
+            if has_git_token && !is_isolated {
+                causes.push("git sends the token only to a remote with https://, not with SSH");
+            }
+        }
+        let mut causes = Vec::from_iter(causes.into_iter().map(str::to_owned));
+
+        // Azure's SDK fails without asking the agent.
+        if let Some(provider) = self.unoffered_providers.get().and_then(|all| all.first())
+            && !self.has_reached(Reach::UnofferedToken)
+        {
+            causes.push(format!(
+                "no call used provider {provider}; if the program uses DefaultAzureCredential or \
+                 AzureCliCredential, add --isolate, so that they get its token"
+            ));
+        }
+        causes
     }
 }

@@ -1,8 +1,12 @@
 //! Notes in the record of a call why a rule or an API has refused it, and what the user can do.
 
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use evermint_client::Snapshot;
 use evermint_core::suggest;
 use http::header::{AUTHORIZATION, USER_AGENT};
 use http::{HeaderMap, StatusCode, Uri};
+use percent_encoding::percent_decode;
 
 use crate::access::{AccessRequest, Violation};
 use crate::state::AgentState;
@@ -162,6 +166,27 @@ fn is_from(headers: &HeaderMap, product: &str) -> bool {
         .is_some_and(|name| name.as_bytes().starts_with(product.as_bytes()))
 }
 
+/// The presigned URL in a token of `aws eks get-token`, which the cluster calls in order to identify
+/// its client. The agent cannot sign it again.
+fn eks_token(headers: &HeaderMap) -> Option<String> {
+    let authorization = headers.get(AUTHORIZATION)?.to_str().ok()?;
+    let encoded = authorization.strip_prefix("Bearer k8s-aws-v1.")?;
+    let url = URL_SAFE_NO_PAD.decode(encoded.trim_end_matches('=')).ok()?;
+    Some(percent_decode(&url).decode_utf8_lossy().into_owned())
+}
+
+fn is_signed_with_placeholder(url: &str, snapshot: &Snapshot) -> bool {
+    let environments = [
+        snapshot.child_environment(),
+        snapshot.shaped_environment(),
+        snapshot.lasting_environment(),
+    ];
+    let mut key_ids = environments
+        .iter()
+        .filter_map(|variables| variables.get("AWS_ACCESS_KEY_ID"));
+    url.contains(evermint_client::placeholder::PREFIX) || key_ids.any(|id| url.contains(id))
+}
+
 /// An API has refused a request to `uri` that had none of the sandbox's tokens.
 pub(super) fn missing_token(
     state: &AgentState,
@@ -179,13 +204,20 @@ pub(super) fn missing_token(
     let port = uri.port_u16().unwrap_or(default_port);
 
     let mut credentials = snapshot.credentials();
-    let remedy = match credentials.find(|c| c.endpoint(host, port).is_some()) {
-        Some(bound) => format!(
+    let bound = credentials.find(|c| c.endpoint(host, port).is_some());
+    let remedy = match (eks_token(headers), bound) {
+        (Some(url), _) if is_signed_with_placeholder(&url, &snapshot) => {
+            "its token for EKS was signed with placeholders; add --metadata aws, which gives the \
+             program live credentials"
+                .to_owned()
+        }
+        (Some(_), _) => "it had a token for EKS that the program has signed itself".to_owned(),
+        (None, Some(bound)) => format!(
             "to use provider {}, the program has to send the value of {}",
             bound.provider(),
             bound.key()
         ),
-        None => "attach a provider for that host".to_owned(),
+        (None, None) => "no attached provider is for that host".to_owned(),
     };
     let is_git = is_from(headers, "git/") || is_from(headers, "git-lfs/");
     let kind = if is_git && !headers.contains_key(AUTHORIZATION) {

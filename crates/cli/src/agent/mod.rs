@@ -6,6 +6,7 @@ mod env;
 mod isolation;
 mod login;
 mod options;
+mod retry;
 mod run;
 mod serve;
 mod task_sandbox;

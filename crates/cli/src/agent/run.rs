@@ -9,14 +9,16 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use evermint_agent::{Agent, BlockedBy, Callers, Config, Error, FINDINGS_MAX, Signals, run};
+use evermint_core::suggest;
 use evermint_environment::DECISIONS;
 use evermint_process::duration::Time;
 use evermint_process::exit::usage;
-use evermint_process::logs::log_beside_program;
+use evermint_process::logs::{LogFormat, log_beside_program};
 use evermint_process::stdio::note;
 
 use super::diagnosis::Diagnosis;
 use super::options::{AgentArgs, SANDBOX, TOKEN, explained, finish};
+use super::retry::retry_failing_commands;
 use super::task_sandbox::TaskSandbox;
 use super::{isolation, login, task_sandbox};
 use crate::common::gateways::ClientArgs;
@@ -29,7 +31,8 @@ Its environment has placeholders instead of secrets, and the proxy settings, CA 
 base URLs that send its calls through the agent. The agent forwards TERM, HUP, USR1 and USR2, and
 also INT, QUIT and WINCH unless a terminal sends them to COMMAND directly. The exit status is that
 of COMMAND, 128 plus the number of the signal that killed it, or 1 if it could not be started.
-If COMMAND fails, the agent adds up to three lines about its calls. -v shows all of them.
+If COMMAND fails, the agent adds up to three lines about its calls. -v shows all of them,
+and the possible causes that the agent cannot see.
 
 With --provider instead of --sandbox, COMMAND gets a sandbox of its own, which is deleted when it exits.
 COMMAND does not inherit the variables with your Evermint credentials. With --isolate, it also cannot read
@@ -51,6 +54,9 @@ const SHUTDOWN_GRACE: Duration = Duration::from_secs(1);
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a refusal by the cluster lasts before it is shown. A replica may not know a new sandbox yet.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The most providers that are suggested for one host.
+const ALTERNATIVES_MAX: usize = 3;
 
 /// The exit status is this plus the number of the signal that ended the command.
 const SIGNALLED: i32 = 128;
@@ -107,18 +113,32 @@ impl AgentRunArgs {
         if self.verbose {
             filter = format!("{filter},{DECISIONS}=debug");
         }
-        let held_lines = log_beside_program(self.args.log_format, &filter)?;
+        let may_shorten = self.args.log_filter.is_none();
+        let held_lines = log_beside_program(self.args.log_format, &filter, may_shorten)?;
         let mut signals = Signals::listen().context("cannot listen for signals")?;
         let ending = self.run_in_chosen_sandbox(client, &mut signals).await?;
+        let warnings = held_lines.recent_warnings();
         drop(held_lines);
 
         for line in &ending.findings {
-            note(&format!("evermint: {line}"));
+            if let Some(line) = without_repetition(line, &warnings) {
+                self.tell(&line);
+            }
         }
+        // The program's interrupt ends this process, which then writes no queued lines.
+        evermint_process::logs::flush();
         signals.pass_on_interrupt();
         Ok(ExitCode::from(
             u8::try_from(ending.status).unwrap_or(u8::MAX),
         ))
+    }
+
+    /// Writes a line about the run, in the format of the log.
+    fn tell(&self, line: &str) {
+        match self.args.log_format {
+            LogFormat::Text => note(&format!("evermint: {line}")),
+            LogFormat::Json => tracing::warn!("{line}"),
+        }
     }
 
     /// Runs the command in an existing sandbox, or in a temporary one that is deleted afterwards.
@@ -187,8 +207,8 @@ impl AgentRunArgs {
             return Err(problem);
         }
 
-        note(&format!(
-            "evermint: {problem:#}; waiting for that to change, until --ready-timeout is over"
+        self.tell(&format!(
+            "{problem:#}; waiting for that to change, until --ready-timeout is over"
         ));
         match agent.ready(left).await {
             Ok(()) => Ok(()),
@@ -245,6 +265,7 @@ impl AgentRunArgs {
                     finding.text,
                     hint!("sandbox attach {} {}", sandbox, provider)
                 ),
+                _ if self.task.is_requested() => for_temporary_sandbox(finding.text, sandbox),
                 _ => finding.text,
             });
 
@@ -257,7 +278,31 @@ impl AgentRunArgs {
             }
         }
         lines.truncate(FINDINGS_MAX);
+
+        if lines.len() < FINDINGS_MAX
+            && let Some(diagnosis) = self.diagnosis(agent, client)
+            && let Some((host, providers)) = diagnosis.unattached_providers().await
+        {
+            let remedy = self.how_to_attach(sandbox, &providers);
+            lines.push(format!("{host} got no token; to give it one, {remedy}"));
+        }
+        for cause in agent.possible_causes() {
+            tracing::debug!(target: DECISIONS, "possible cause: {cause}");
+        }
         lines
+    }
+
+    /// How the command in `sandbox` gets one of `providers`.
+    fn how_to_attach(&self, sandbox: &str, providers: &[String]) -> String {
+        let providers = providers.iter().take(ALTERNATIVES_MAX);
+        if self.task.is_requested() {
+            let options = providers.map(|name| format!("--provider {name}"));
+            format!("add {}", Vec::from_iter(options).join(" or "))
+        } else {
+            let commands =
+                providers.map(|name| hint!("sandbox attach {} {}", sandbox, name).to_string());
+            format!("run {}", Vec::from_iter(commands).join(" or "))
+        }
     }
 
     /// `None` if the agent has only a sandbox's credentials, which cannot read providers.
@@ -300,6 +345,12 @@ impl AgentRunArgs {
             ready = Box::pin(self.wait_until_ready(&agent, sandbox, client)) => ready?,
             status = signals.ended() => return Ok(Ending::interrupted(status)),
         }
+        if self.args.uses_operators_login() {
+            tokio::select! {
+                () = Box::pin(retry_failing_commands(&agent, client)) => {}
+                status = signals.ended() => return Ok(Ending::interrupted(status)),
+            }
+        }
         for login in agent.logins_required() {
             hints::warn(&[login.to_string()]);
         }
@@ -333,7 +384,13 @@ impl AgentRunArgs {
                     .map_err(explained)
             }
         };
-        report_blocked_hosts(&agent);
+        for text in blocked_hosts(&agent) {
+            if self.args.log_format == LogFormat::Json && !matches!(status, Ok(0)) {
+                self.tell(&text.replace("\n ", ";"));
+            } else {
+                note(&text);
+            }
+        }
         let ending = match status {
             Ok(status) => Ok(Ending {
                 status,
@@ -368,7 +425,36 @@ async fn fail_if_local_replica_is_stopped(client: &ClientArgs) -> Result<()> {
     Ok(())
 }
 
-fn report_blocked_hosts(agent: &Agent) {
+/// Replaces the command that attaches a provider to `sandbox`, which is gone before anybody could
+/// run it.
+fn for_temporary_sandbox(finding: String, sandbox: &str) -> String {
+    let attach = format!(
+        "`{}",
+        suggest!("sandbox attach {} PROVIDER", sandbox).line()
+    );
+    let Some((before, rest)) = finding.split_once(&attach) else {
+        return finding;
+    };
+
+    // The command may go on with options that select the cluster.
+    let (_, after) = rest.split_once('`').unwrap_or_default();
+    format!("{before}--provider PROVIDER{after}")
+}
+
+/// Shortens a finding whose cause a person has just read in one of the `warnings`. `None` if nothing
+/// else is left.
+fn without_repetition(finding: &str, warnings: &[String]) -> Option<String> {
+    let mut repeated = warnings.iter().filter(|warning| !warning.is_empty());
+    match repeated.find_map(|warning| finding.strip_suffix(warning.as_str())) {
+        Some("") => None,
+        Some(start) => Some(format!("{start}see the warning above")),
+        None => Some(finding.to_owned()),
+    }
+}
+
+/// For each cause, the hosts that were blocked, and the option that allows them.
+fn blocked_hosts(agent: &Agent) -> Vec<String> {
+    let mut texts = Vec::new();
     for (cause, kind, remedy) in [
         (BlockedBy::AgentHosts, "hosts", "add --allow-host"),
         (
@@ -384,11 +470,12 @@ fn report_blocked_hosts(agent: &Agent) {
     ] {
         let hosts = agent.blocked_hosts(cause);
         if !hosts.is_empty() {
-            note(&format!(
+            texts.push(format!(
                 "blocked {kind}: {}\n  to allow them, {remedy} {}",
                 hosts.join(", "),
                 hosts.join(",")
             ));
         }
     }
+    texts
 }

@@ -3,7 +3,8 @@
 
 use evermint_core::suggestion::Suggestion;
 use evermint_proto::v1;
-use evermint_report::page::Page;
+use evermint_report::page::{Form, Page};
+use evermint_report::providers::attention;
 
 use crate::audit::view as audit;
 use crate::client::view as client;
@@ -76,6 +77,11 @@ impl Render for v1::ListProvidersResponse {
     fn render(&self, page: &mut Page) {
         let empty = none_yet("providers", &hint!("provider create NAME --type TYPE"));
         page.table(&self.providers, &empty, provider::row);
+        if page.form() != Form::Piped
+            && let Some(warning) = attention(&self.providers, &super::hints::target())
+        {
+            page.line(warning);
+        }
 
         let credentials = self.providers.iter().flat_map(|p| &p.credentials);
         let refused = credentials.flat_map(|credential| &credential.refusal);

@@ -1,10 +1,14 @@
 //! Questions and progress on the terminal.
 
 use std::io::{IsTerminal, Write};
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use evermint_process::exit::usage;
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
+
+/// A shorter wait needs no sign of life, which would only flicker.
+pub(crate) const PROGRESS_DELAY: Duration = Duration::from_secs(3);
 
 /// Whether a person typed this command at a terminal.
 ///
@@ -61,6 +65,18 @@ pub(crate) struct ProgressLine {
 }
 
 impl ProgressLine {
+    /// Waits for `work`, and shows `text` if that takes long.
+    pub(crate) async fn during<T>(text: &str, work: impl Future<Output = T>) -> T {
+        let mut work = Box::pin(work);
+        if let Ok(done) = tokio::time::timeout(PROGRESS_DELAY, &mut work).await {
+            return done;
+        }
+
+        let mut line = Self::default();
+        line.show(text);
+        work.await
+    }
+
     /// Shows a bar for `done` of `total` steps.
     pub(crate) fn bar(&mut self, what: &str, done: usize, total: usize) {
         const WIDTH: usize = 30;

@@ -1,7 +1,7 @@
 //! Findings of `doctor`.
 
 use evermint_process::exit::advice;
-use evermint_report::page::{Cell, Page, Tone};
+use evermint_report::page::{Cell, Form, Page, Tone};
 use serde::Serialize;
 
 use crate::common::out::Render;
@@ -97,6 +97,14 @@ impl Render for CheckResults {
             page.line("no problem was found");
         }
         let mut findings: Vec<&CheckResult> = self.0.iter().collect();
+        if page.form() == Form::Short {
+            findings.retain(|finding| finding.level != CheckLevel::Ok);
+        }
+        if findings.is_empty() && !self.0.is_empty() {
+            let line = "no problem was found; -v shows what was checked";
+            page.line(Cell::new(line, Tone::Good));
+        }
+
         findings.sort_by_key(|finding| std::cmp::Reverse(finding.level));
         for finding in findings {
             let (word, tone) = match finding.level {
@@ -115,8 +123,33 @@ impl Render for CheckResults {
 
 #[cfg(test)]
 mod tests {
+    use evermint_report::page::Style;
+
     use super::*;
     use crate::common::view::tests::shown;
+
+    #[test]
+    fn the_short_form_leaves_out_the_checks_that_pass() {
+        let short = |findings: &CheckResults| {
+            let style = Style {
+                width: None,
+                color: false,
+            };
+            let mut page = Page::new(style, 0).in_form(Form::Short);
+            findings.render(&mut page);
+            page.text().to_owned()
+        };
+
+        let mut findings = CheckResults::default();
+        findings.ok("disk", "90 MiB are free");
+        assert_eq!(
+            short(&findings),
+            "no problem was found; -v shows what was checked\n"
+        );
+
+        findings.warning("clocks", "they differ", "");
+        assert_eq!(short(&findings), "warning  clocks: they differ\n");
+    }
 
     #[test]
     fn problems_come_first_with_their_remedy() {

@@ -103,7 +103,18 @@ impl Render for v1::Route {
         for (name, value) in &self.headers {
             fields.push(("header", format!("{name}: {value}").into()));
         }
-        page.fields(&fields);
+        page.details(|page| page.fields(&fields));
+
+        let server = match self.url.as_str() {
+            "" => String::new(),
+            url => format!(" at {url}"),
+        };
+        page.summary(format!(
+            "its calls go to {}{server}, with {} of provider {}",
+            model_cell(self).text(),
+            credential(self),
+            self.provider
+        ));
     }
 }
 

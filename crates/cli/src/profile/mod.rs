@@ -164,6 +164,7 @@ async fn import(args: TextArgs, client: &ClientContext) -> Result<ExitCode> {
     let answer = client.gateways.write(request).await?;
     client.out.show(&answer)?;
     note_destinations(&answer.destinations);
+    view::note_hidden_errors(&answer.findings);
     Ok(success_if(answer.imported))
 }
 
@@ -188,6 +189,7 @@ async fn update(args: ProfileUpdateArgs, client: &ClientContext) -> Result<ExitC
     let answer = client.gateways.write(request).await?;
     client.out.show(&answer)?;
     note_destinations(&answer.destinations);
+    view::note_hidden_errors(&answer.findings);
     Ok(success_if(answer.updated))
 }
 

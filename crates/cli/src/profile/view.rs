@@ -1,8 +1,11 @@
 //! The output of `evermint provider profile`: profiles, and the problems that their validation has
 //! found.
 
+use std::io::IsTerminal as _;
+
+use evermint_process::stdio::note;
 use evermint_proto::v1;
-use evermint_report::page::{Page, Row};
+use evermint_report::page::{Cell, Page, Row};
 use evermint_report::words::name;
 
 use crate::common::out::Render;
@@ -55,17 +58,31 @@ impl Render for v1::Profile {
 /// Adds one line for each problem in the format of compilers, which editors can parse. The lines
 /// are never cut.
 fn render_findings(page: &mut Page, findings: &[v1::ProfileFinding]) {
-    for p in findings {
-        let position = match p.line {
-            0 => p.source.clone(),
-            line => format!("{}:{line}", p.source),
-        };
-        let field = match p.field.as_str() {
-            "" => String::new(),
-            field => format!("{field} "),
-        };
-        let severity = if p.warning { "warning" } else { "error" };
-        page.line(format!("{position}: {severity}: {field}{}", p.message));
+    for finding in findings {
+        page.line(finding_line(finding));
+    }
+}
+
+fn finding_line(p: &v1::ProfileFinding) -> Cell {
+    let position = match p.line {
+        0 => p.source.clone(),
+        line => format!("{}:{line}", p.source),
+    };
+    let field = match p.field.as_str() {
+        "" => String::new(),
+        field => format!("{field} "),
+    };
+    let severity = if p.warning { "warning" } else { "error" };
+    format!("{position}: {severity}: {field}{}", p.message).into()
+}
+
+/// Repeats the errors for a person who has redirected standard output. They stay there too, because
+/// scripts read them.
+pub(super) fn note_hidden_errors(findings: &[v1::ProfileFinding]) {
+    if std::io::stderr().is_terminal() && !std::io::stdout().is_terminal() {
+        for error in findings.iter().filter(|finding| !finding.warning) {
+            note(finding_line(error).text());
+        }
     }
 }
 

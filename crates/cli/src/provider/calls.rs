@@ -11,7 +11,7 @@ use evermint_process::stdio::note;
 use evermint_proto::{Method, v1};
 
 use crate::common::context::ClientContext;
-use crate::common::hints::{hint, note_destinations, warn};
+use crate::common::hints::{hint, note_destinations, warn, with_command_last};
 use crate::common::labels;
 use crate::common::prompt::ProgressLine;
 use crate::common::value::unique;
@@ -112,22 +112,30 @@ pub(super) async fn register(
     wait: Option<Time>,
     client: &ClientContext,
 ) -> Result<ExitCode> {
-    let mut line = ProgressLine::default();
-    line.show(&format!("registering {}", request.name));
-    let wanted = request.labels.clone();
-    let answer = match server {
-        Some(server) => write_with_server(request, |r| &mut r.config, server, client).await?,
-        None => client.gateways.write(request).await?,
+    let (name, wanted) = (request.name.clone(), request.labels.clone());
+    let writing = async {
+        match server {
+            Some(server) => write_with_server(request, |r| &mut r.config, server, client).await,
+            None => client.gateways.write(request).await,
+        }
     };
+    let answer = ProgressLine::during(&format!("registering {name}"), writing).await?;
     labels::check_stored(answer.provider.as_ref().map(|p| &p.labels), &wanted)?;
-    drop(line);
 
     warn(&answer.warnings);
     let written = v1::GetProviderResponse {
         provider: answer.provider,
         position: answer.position,
     };
-    show_minted("created", written, answer.refreshes, wait, client).await
+    let mut credentials = written.provider.iter().flat_map(|p| &p.credentials);
+    let has_destination = credentials.any(|c| !c.destinations.is_empty());
+    let code = show_minted("created", written, answer.refreshes, wait, client).await?;
+
+    if code == ExitCode::SUCCESS && has_destination {
+        let run = hint!("agent run --provider {} -- COMMAND", name);
+        client.out.suggest_next(&with_command_last(&run))?;
+    }
+    Ok(code)
 }
 
 /// Changes a provider, waits for tokens from new material, and shows it with them.

@@ -4,10 +4,11 @@
 use evermint_core::destinations::{ALLOW_VENDOR_HOSTS, SERVER_PREFIX};
 use evermint_proto::v1;
 use evermint_report::page::{Cell, Page, Row, Tone, absolute};
-use evermint_report::refused_key;
 use evermint_report::words::{name, verdict_cell};
+use evermint_report::{providers, refused_key};
 
 use crate::common::hints::{self, hint};
+use crate::common::labels;
 use crate::common::out::Render;
 use crate::common::view::{paragraph, text_cell};
 
@@ -41,12 +42,17 @@ pub(crate) fn without_destination(provider: &str, key: &str) -> String {
     )
 }
 
+/// Whether a setting keeps a credential from its vendor's hosts, and no route leads elsewhere.
+fn is_withheld(provider: &v1::Provider, credential: &v1::Credential) -> bool {
+    let has_setting = |name: &str| provider.config.contains_key(name);
+    credential.destinations.is_empty()
+        && (has_setting(&format!("{SERVER_PREFIX}{}", credential.key))
+            || has_setting(ALLOW_VENDOR_HOSTS))
+}
+
 fn destinations(provider: &v1::Provider, credential: &v1::Credential) -> Vec<String> {
     let mut lines = Vec::new();
-    let has_setting = |name: &str| provider.config.contains_key(name);
-    let is_withheld = has_setting(&format!("{SERVER_PREFIX}{}", credential.key))
-        || has_setting(ALLOW_VENDOR_HOSTS);
-    if credential.destinations.is_empty() && is_withheld {
+    if is_withheld(provider, credential) {
         lines.push(without_destination(&provider.name, &credential.key));
     }
     if !credential.destinations.is_empty() {
@@ -85,34 +91,8 @@ pub(crate) fn row(p: &v1::Provider, page: &Page) -> Row {
 
 impl Render for v1::Provider {
     fn render(&self, page: &mut Page) {
-        let mut fields = vec![
-            ("name", Cell::from(self.name.as_str())),
-            ("workspace", self.workspace.as_str().into()),
-            ("type", self.r#type.as_str().into()),
-            ("id", self.id.as_str().into()),
-            ("version", self.version.into()),
-            ("created", absolute(self.created_at_ms).into()),
-        ];
-        for (key, value) in &self.config {
-            fields.push(("config", format!("{key}={value}").into()));
-        }
-        if !self.labels.is_empty() {
-            fields.push(("labels", crate::common::labels::shown(&self.labels).into()));
-        }
-        page.fields(&fields);
-        page.line("");
-        page.table(
-            &self.credentials,
-            &format!(
-                "no credentials; {} shows how to add a minted one",
-                hint!("provider refresh configure --help")
-            ),
-            credential,
-        );
-        paragraph(
-            self.credentials.iter().flat_map(|c| destinations(self, c)),
-            page,
-        );
+        render_summary(self, page);
+        page.details(|page| render_details(self, page));
         refused_key::render(
             self.credentials.iter().flat_map(|c| &c.refusal),
             &hints::target(),
@@ -120,6 +100,64 @@ impl Render for v1::Provider {
         );
         render_stopped_routes(&self.stopped_routes, page);
     }
+}
+
+fn render_summary(provider: &v1::Provider, page: &mut Page) {
+    if !provider.config.is_empty() {
+        let settings = provider
+            .config
+            .iter()
+            .map(|(key, value)| format!("{key}={value}"));
+        page.summary(format!("settings: {}", Vec::from_iter(settings).join(", ")));
+    }
+    if !provider.labels.is_empty() {
+        page.summary(format!("labels: {}", labels::shown(&provider.labels)));
+    }
+    if provider.credentials.is_empty() {
+        page.summary("it has no credentials");
+    }
+
+    for credential in &provider.credentials {
+        if is_withheld(provider, credential) {
+            page.summary(without_destination(&provider.name, &credential.key));
+        } else {
+            page.summary(providers::summary(credential, page));
+        }
+    }
+}
+
+fn render_details(provider: &v1::Provider, page: &mut Page) {
+    let mut fields = vec![
+        ("name", Cell::from(provider.name.as_str())),
+        ("workspace", provider.workspace.as_str().into()),
+        ("type", provider.r#type.as_str().into()),
+        ("id", provider.id.as_str().into()),
+        ("version", provider.version.into()),
+        ("created", absolute(provider.created_at_ms).into()),
+    ];
+    for (key, value) in &provider.config {
+        fields.push(("config", format!("{key}={value}").into()));
+    }
+    if !provider.labels.is_empty() {
+        fields.push(("labels", labels::shown(&provider.labels).into()));
+    }
+    page.fields(&fields);
+    page.line("");
+    page.table(
+        &provider.credentials,
+        &format!(
+            "no credentials; {} shows how to add a minted one",
+            hint!("provider refresh configure --help")
+        ),
+        credential,
+    );
+    paragraph(
+        provider
+            .credentials
+            .iter()
+            .flat_map(|c| destinations(provider, c)),
+        page,
+    );
 }
 
 #[cfg(test)]

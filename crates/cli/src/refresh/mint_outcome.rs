@@ -16,7 +16,7 @@ use evermint_proto::v1;
 use evermint_report::page::{span, wall_ms};
 
 use crate::common::context::ClientContext;
-use crate::common::prompt::ProgressLine;
+use crate::common::prompt::{PROGRESS_DELAY, ProgressLine};
 use crate::common::queries::statuses;
 
 /// Interval between checks of the status.
@@ -194,7 +194,9 @@ pub(crate) async fn wait_for_mint(
                 MintOutcome::Due
             };
         }
-        line.show(&progress(newest.as_ref(), elapsed));
+        if elapsed >= PROGRESS_DELAY {
+            line.show(&progress(newest.as_ref(), elapsed));
+        }
         // The pause grows with the wait, so a fast issuer's response is seen at once.
         let pause = (elapsed / 2).clamp(POLL_INTERVAL / 25, POLL_INTERVAL);
         tokio::time::sleep(pause.min(bound.get() - elapsed)).await;

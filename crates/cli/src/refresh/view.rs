@@ -57,7 +57,8 @@ fn render_notes(refresh: &v1::RefreshStatus, page: &mut Page) {
             Tone::Good => Tone::Plain,
             tone => tone,
         };
-        page.line(Cell::new(format!("{provider}/{key}: {cause}"), tone));
+        page.details(|page| page.line(Cell::new(format!("{provider}/{key}: {cause}"), tone)));
+        page.summary(Cell::new(format!("  {cause}"), tone));
     } else if let Some(end) = refresh.login_expires_at_ms {
         let end = page.when(end);
         page.line(format!("{provider}/{key}: the login expires {end}"));
@@ -71,6 +72,8 @@ fn render_notes(refresh: &v1::RefreshStatus, page: &mut Page) {
     }
     if !refresh.remedy.is_empty() {
         page.line(format!("  try: {}", remedy(refresh, &hints::target())));
+    } else if !cause.is_empty() {
+        page.summary(format!("  try: {}", hint!("explain {}", provider)));
     }
 }
 
@@ -96,8 +99,19 @@ impl Render for v1::RefreshStatus {
             let ticket = format!("ticket {} on replica {}", ticket.id, ticket.replica);
             fields.push(("in doubt", ticket.into()));
         }
-        page.fields(&fields);
+        page.details(|page| page.fields(&fields));
+        render_summary(self, page);
         render_notes(self, page);
+    }
+}
+
+/// Adds to the short form what the notes do not say.
+fn render_summary(refresh: &v1::RefreshStatus, page: &mut Page) {
+    if refresh.verdict() == v1::Verdict::Fresh
+        && changes::problem(refresh).is_empty()
+        && let Some(end) = refresh.expires_at_ms
+    {
+        page.summary(format!("the current token expires {}", page.when(end)));
     }
 }
 

@@ -24,6 +24,7 @@ use tonic::Code;
 use crate::client::claim;
 use crate::common::context::ClientContext;
 use crate::common::gateways::explain;
+use crate::common::hints::{hint, with_command_last};
 use crate::common::value::{unique, user_id};
 use crate::common::{DeleteArgs, GetArgs, ListArgs, PAGE, ReadArgs, all_pages, delete_all};
 use crate::inference;
@@ -194,7 +195,16 @@ async fn create(args: SandboxCreateArgs, client: &ClientContext) -> Result<()> {
         user: args.user.unwrap_or_default(),
         allowed_hosts: args.allow_host,
     };
-    client.out.report(&done, &register(client, request).await?)
+    let next = if request.providers.is_empty() {
+        hint!("sandbox attach {} PROVIDER", request.name).to_string()
+    } else {
+        with_command_last(&hint!("agent run --sandbox {} -- COMMAND", request.name))
+    };
+
+    client
+        .out
+        .report(&done, &register(client, request).await?)?;
+    client.out.suggest_next(&next)
 }
 
 /// Creates a sandbox. If an older replica has ignored a part of the request, the sandbox is deleted

@@ -1,11 +1,14 @@
 //! The output of `evermint sandbox`: a table row per sandbox, and the details of one.
 
 use evermint_proto::v1;
-use evermint_report::page::{Cell, Page, Row, absolute};
+use evermint_report::page::{Cell, Form, Page, Row, absolute};
 
 use crate::client::view::identity;
 use crate::common::out::Render;
 use crate::common::view::text_cell;
+
+/// The fields that the short form leaves out.
+const DETAILS: [&str; 5] = ["name", "workspace", "id", "version", "created"];
 
 pub(crate) fn row(sandbox: &v1::Sandbox, page: &Page) -> Row {
     vec![
@@ -43,6 +46,9 @@ impl Render for v1::Sandbox {
         fields.extend(end.map(|end| ("expires", end.into())));
         for attachment in &self.attachments {
             fields.extend(attachment_fields(attachment));
+        }
+        if page.form() == Form::Short {
+            fields.retain(|(name, _)| !DETAILS.contains(name));
         }
         page.fields(&fields);
     }

@@ -137,10 +137,7 @@ async fn verbose_shows_the_names_of_variables_and_a_line_per_call_but_no_value()
 async fn a_failed_run_ends_with_what_the_agent_has_seen() {
     let crm = Crm::start().await;
     for (script, expected) in [
-        (
-            "exit 3".to_owned(),
-            "none of the program's calls reached the agent",
-        ),
+        ("exit 3".to_owned(), "no call reached the agent"),
         (
             format!("{CURL} {WITH_KEY} $API/401"),
             "--credential CRM_KEY=@FILE",
@@ -440,15 +437,18 @@ async fn the_rule_that_would_allow_graphql_comes_with_a_caution() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_run_without_calls_names_ssh_remotes_only_beside_a_token_for_git() {
+async fn verbose_names_ssh_remotes_only_beside_a_token_for_git() {
     let crm = Crm::start().await;
     let create = "provider create hub --type=github --credential=GITHUB_TOKEN=made-up";
     crm.env.cli().run(create).succeeds();
 
-    for (provider, is_named) in [("--provider=hub", true), ("--provider=crm", false)] {
-        let ran = crm.run(&[provider], "exit 128");
-        let line = last_lines(&ran)[0];
-        assert_eq!(line.contains("not with SSH"), is_named, "{line}");
+    for (options, is_named) in [
+        (&["--provider=hub", "-v"][..], true),
+        (&["--provider=hub"], false),
+        (&["--provider=crm", "-v"], false),
+    ] {
+        let ran = crm.run(options, "exit 128");
+        assert_eq!(ran.err.contains("not with SSH"), is_named, "{}", ran.err);
     }
     crm.env.stop().await;
 }
@@ -536,7 +536,7 @@ async fn a_base_url_that_the_program_does_not_get_is_named_only_if_it_may_matter
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_failed_run_that_left_a_provider_for_azure_unused_suggests_isolate() {
+async fn verbose_suggests_isolate_if_a_failed_run_left_a_provider_for_azure_unused() {
     let crm = Crm::start().await;
     for line in [
         "sandbox create search",
@@ -547,7 +547,7 @@ async fn a_failed_run_that_left_a_provider_for_azure_unused_suggests_isolate() {
 
     let used = format!(r#"{CURL} -H "authorization: Bearer $AZURE_SEARCH_TOKEN" $API/200; exit 1"#);
     for (script, is_suggested) in [("exit 1", true), ("true", false), (&used, false)] {
-        let ran = crm.run(&["--sandbox=search"], script);
+        let ran = crm.run(&["--sandbox=search", "-v"], script);
         assert_eq!(
             ran.err.contains("add --isolate"),
             is_suggested,
@@ -555,5 +555,81 @@ async fn a_failed_run_that_left_a_provider_for_azure_unused_suggests_isolate() {
             ran.err
         );
     }
+    crm.env.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failed_run_lists_the_hosts_if_one_of_them_got_no_token() {
+    let crm = Crm::start().await;
+    let other = crm.host.replace("127.0.0.1", "localhost");
+    let script = format!("{CURL} {WITH_KEY} $API/200; {CURL} http://{other}/404");
+
+    let ran = crm.run(&["--provider=crm", "--allow-local", &other], &script);
+
+    let expected = format!(
+        "the program called {other} (no provider; status 404), {} (provider crm)",
+        crm.host
+    );
+    assert_eq!(last_lines(&ran), [expected]);
+    crm.env.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failed_run_adds_only_json_to_a_json_log() {
+    let crm = Crm::start().await;
+    crm.env
+        .run_ok(&["sandbox", "create", "box", "--provider=crm"]);
+
+    for (script, expected) in [
+        ("exit 3".to_owned(), "no call reached the agent"),
+        (format!("{CURL} {WITH_KEY} $API/404 2>&1"), "status 404"),
+        (
+            format!("{CURL} http://localhost:9 2>&1"),
+            "--allow-local localhost:9",
+        ),
+    ] {
+        let ran = crm.run(&["--sandbox=box", "--log-format=json"], &script);
+        for line in ran.err.lines() {
+            let parsed = serde_json::from_str::<serde_json::Value>(line);
+            assert!(parsed.is_ok(), "{line}");
+        }
+        assert!(ran.err.contains(expected), "{}", ran.err);
+    }
+    crm.env.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_token_for_eks_needs_live_credentials_only_if_placeholders_have_signed_it() {
+    let crm = Crm::start().await;
+    for line in [
+        "sandbox create eks",
+        "sandbox attach eks crm --variable=CRM_KEY=AWS_ACCESS_KEY_ID",
+    ] {
+        crm.env.cli().run(line).succeeds();
+    }
+
+    for (key_id, is_suggested) in [("$AWS_ACCESS_KEY_ID", true), ("AKIAOWN", false)] {
+        let script = format!(
+            r#"token=$(printf %s "https://sts.amazonaws.com/?X-Amz-Credential={key_id}%2F20260716" | base64 | tr -d '\n=' | tr +/ -_)
+               {CURL} -H "authorization: Bearer k8s-aws-v1.$token" $API/401"#
+        );
+        let ran = crm.run(&["--sandbox=eks"], &script);
+        let line = last_lines(&ran)[0];
+        assert!(line.contains("token for EKS"), "{line}");
+        assert_eq!(line.contains("--metadata aws"), is_suggested, "{line}");
+    }
+    crm.env.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_run_without_a_route_does_not_suggest_changing_its_temporary_sandbox() {
+    let crm = Crm::start().await;
+    let ran = crm.run(
+        &["--provider=crm"],
+        &format!("{CURL} -d {{}} http://inference.local/v1/messages"),
+    );
+
+    let line = last_lines(&ran)[0];
+    assert!(line.ends_with("with --provider PROVIDER"), "{line}");
     crm.env.stop().await;
 }

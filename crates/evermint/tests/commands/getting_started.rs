@@ -4,6 +4,7 @@
 
 mod cloud_login;
 mod personal;
+mod terminal;
 
 use evermint_issuer::{Config, Issuer};
 use evermint_ports::free_port;

@@ -12,6 +12,9 @@ const TEXT_MAX: usize = 4096;
 /// Maximum length of a parser's message, in characters.
 const MESSAGE_MAX: usize = 300;
 
+/// Maximum number of lines that are searched for an error.
+const SEARCHED_LINES_MAX: usize = 1000;
+
 /// Parses the file, and refuses names and values that are too long to be shown in other messages.
 pub(crate) fn table(text: &str) -> Result<Table> {
     let table: Table = text.parse().map_err(|error: toml::de::Error| {
@@ -52,6 +55,25 @@ pub(crate) fn wrong_value(error: toml::de::Error) -> anyhow::Error {
         _ => message.to_owned(),
     };
     usage(format!("wrong value {setting}: {}", shortened(&problem)))
+}
+
+/// The line of the setting that causes `error`: the first one up to which `check` finds that error in
+/// `text`. `None` for an error of syntax, which has its own place.
+pub(crate) fn line_of(
+    error: &anyhow::Error,
+    text: &str,
+    check: impl Fn(&str) -> Option<anyhow::Error>,
+) -> Option<usize> {
+    text.parse::<Table>().ok()?;
+    let message = error.to_string();
+
+    let mut end = 0;
+    let mut lines = text.split_inclusive('\n').take(SEARCHED_LINES_MAX);
+    let index = lines.position(|line| {
+        end += line.len();
+        check(&text[..end]).is_some_and(|found| found.to_string() == message)
+    })?;
+    Some(index + 1)
 }
 
 fn shortened(message: &str) -> String {

@@ -17,7 +17,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use evermint_core::proxy::ProxyRule;
 use evermint_core::settings::Settings as ClusterSettings;
 use evermint_gateway::{RoleRule, web_address};
@@ -668,7 +668,14 @@ pub fn describe(arg: clap::Arg) -> clap::Arg {
 }
 
 fn read(path: &Path) -> Result<Layer> {
-    parse(&read_file(path)?).with_context(|| format!("in {}", path.display()))
+    let text = read_file(path)?;
+    parse(&text).map_err(|error| {
+        let line = file::line_of(&error, &text, |start| parse(start).err());
+        let line = line
+            .map(|line| format!(", line {line}"))
+            .unwrap_or_default();
+        error.context(format!("in {}{line}", path.display()))
+    })
 }
 
 /// Parses a file: `[api] listen` and `api_listen` are the same setting.

@@ -87,6 +87,9 @@ fn remedy(url: &str, status: &Status) -> Option<String> {
         (_, Some(Reason::OutcomeUnknown | Reason::DoneElsewhere)) => {
             "check the state before you retry"
         }
+        (Code::InvalidArgument, _) if !hints::takes_provider_inputs() => {
+            "correct the named fields; see --help for options"
+        }
         (Code::InvalidArgument, _) => &format!(
             "correct the named fields; see --help for options, and {} for the inputs of a \
                  provider type",

@@ -5,7 +5,7 @@ mod former;
 use anyhow::Result;
 use clap::ValueEnum;
 use evermint_process::stdio::write;
-use evermint_report::page::{Page, Style, wall_ms};
+use evermint_report::page::{Form, Page, Style, wall_ms};
 use serde::Serialize;
 
 /// The values of `--output`.
@@ -56,10 +56,29 @@ impl OutputFormat {
         }
     }
 
-    /// Shows the result of a change; in the text format, after the line `done`.
+    /// Shows the result of a change; in the text format, after the line `done`. A terminal gets the
+    /// short form.
     pub fn report<T: Render + Serialize>(self, done: &str, result: &T) -> Result<()> {
         self.say(done)?;
-        self.show(result)
+        self.show_short(result)
+    }
+
+    /// Shows one result; at a terminal, in its short form.
+    pub fn show_short<T: Render + Serialize>(self, result: &T) -> Result<()> {
+        if self.is_for_programs() {
+            return self.show(result);
+        }
+        write(&text_in(Form::Short, |page| result.render(page)))
+    }
+
+    /// Suggests what to do next, only at a terminal.
+    pub(crate) fn suggest_next(self, step: &str) -> Result<()> {
+        if self.is_for_programs() {
+            return Ok(());
+        }
+        write(&text_in(Form::Short, |page| {
+            page.summary(format!("next: {step}"))
+        }))
     }
 
     /// Shows one of many results: one line each in JSON, documents after `---` in YAML.
@@ -94,7 +113,12 @@ fn to_yaml<T: Serialize>(result: &T) -> Result<String> {
 
 /// Renders a page in the style of standard output.
 pub fn text(render: impl FnOnce(&mut Page)) -> String {
-    let mut page = Page::new(Style::of_stdout(), wall_ms());
+    text_in(Form::Full, render)
+}
+
+/// Like [`text`]. `form` applies only if standard output is a terminal.
+fn text_in(form: Form, render: impl FnOnce(&mut Page)) -> String {
+    let mut page = Page::new(Style::of_stdout(), wall_ms()).in_form(form.at_terminal());
     render(&mut page);
     page.text().to_owned()
 }

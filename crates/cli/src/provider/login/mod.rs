@@ -11,6 +11,7 @@ mod browser;
 mod cluster;
 pub(crate) mod discover;
 mod draft;
+mod elsewhere;
 mod hosted;
 mod identity_provider;
 mod issuer_rules;
@@ -44,7 +45,10 @@ use crate::provider::calls;
 pub async fn login(args: LoginArgs, client: &ClientContext) -> Result<ExitCode> {
     let known = Draft::provider(&args.name, client).await?;
     let profile = profile(&args, known.as_ref(), client).await?;
-    let mut draft = Draft::new(&args, known, profile, client).await?;
+    let mut draft = match Draft::new(&args, known, profile, client).await {
+        Ok(draft) => draft,
+        Err(error) => return Err(elsewhere::advise(error, &args, client).await),
+    };
 
     let stored = draft.setting(setting::SERVER).map(Url::parse).transpose();
     let server = args
@@ -199,7 +203,10 @@ async fn log_in(
     flow: Flow,
     client: &ClientContext,
 ) -> Result<()> {
-    let plan = cluster::plan(&args.name, draft, flow, client).await?;
+    let plan = match cluster::plan(&args.name, draft, flow, client).await {
+        Ok(plan) => plan,
+        Err(error) => return Err(elsewhere::advise(error, args, client).await),
+    };
     let mut values = RefreshRequest {
         material: draft.spec.placed_in(&plan.token_url),
         ..Default::default()

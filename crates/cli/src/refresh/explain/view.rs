@@ -177,7 +177,7 @@ mod tests {
              token       generation 7, minted 60 s ago\n\
              waits for   the time of its next mint\n\
              owner       replica 2: the leader gave it shard 17, which contains the credential\n\
-             next step   none needed; to mint now, run `evermint provider rotate crm --credential-key TOKEN`\n\
+             next step   no problem is known; to mint now, run `evermint provider rotate crm --credential-key TOKEN`\n\
              \n\
              Next:\n\
              \x20    in 30 min  the next mint (due)\n\

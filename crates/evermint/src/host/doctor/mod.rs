@@ -33,6 +33,9 @@ pub struct DoctorArgs {
     /// Show only warnings and problems.
     #[arg(long)]
     problems: bool,
+    /// At a terminal, also show the checks that pass.
+    #[arg(short, long)]
+    verbose: bool,
     /// Check the credentials of all workspaces, and fail if your role does not allow that.
     #[arg(long, short = 'A')]
     all_workspaces: bool,
@@ -54,7 +57,11 @@ impl DoctorArgs {
         if self.problems {
             findings.0.retain(|finding| finding.level != CheckLevel::Ok);
         }
-        client.out.show(&findings)?;
+        if self.verbose {
+            client.out.show(&findings)?;
+        } else {
+            client.out.show_short(&findings)?;
+        }
         Ok(ExitCode::from(u8::from(findings.has_problem())))
     }
 }

@@ -4,7 +4,7 @@ use evermint_ports::free_port;
 
 use super::personal::{FREE_PORTS, User};
 
-const CREATE: &str = "PATH=$HOME/bin:$PATH evermint provider create work --type azure-openai --config resource=r --from-existing";
+pub(super) const CREATE: &str = "PATH=$HOME/bin:$PATH evermint provider create work --type azure-openai --config resource=r --from-existing";
 
 /// Prints a token of the tenant in `--tenant`, or else of the selected one, if the user is logged
 /// in there.
@@ -15,7 +15,7 @@ while [ $# -gt 0 ]; do [ "$1" != --tenant ] || tenant=$2; shift; done
 echo "{\"accessToken\": \"token-of-$tenant\", \"expires_on\": $(($(date +%s) + 3600)), \"tenant\": \"$tenant\"}"
 "#;
 
-fn user_with_az() -> User {
+pub(super) fn user_with_az() -> User {
     let user = User::new();
     std::fs::write(user.home.path().join("az"), AZ).unwrap();
     let port = free_port();

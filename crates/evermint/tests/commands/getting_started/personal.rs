@@ -26,7 +26,7 @@ impl User {
         }
     }
 
-    fn shell(&self, script: &str) -> Command {
+    pub(super) fn shell(&self, script: &str) -> Command {
         let home = self.home.path();
         let mut shell = shell(home, &[("HOME", home.display().to_string())]);
         shell.args(["-ec", &format!("exec 2>&1; {script}")]);

@@ -1,0 +1,262 @@
+//! What a person sees at a terminal, as snapshots. `INSTA_UPDATE=always` records them again.
+
+use std::fmt::Write as _;
+use std::net::TcpListener;
+
+use axum::Router;
+use axum::http::{HeaderMap, StatusCode};
+use insta::assert_snapshot;
+
+use super::cloud_login::{CREATE, user_with_az};
+use super::personal::User;
+use crate::test_env::run_with_input;
+
+const SCREEN_PY: &str = include_str!("screen.py");
+
+const STORE_KEY: &str =
+    "evermint provider create claude --type anthropic --credential ANTHROPIC_API_KEY=@key";
+
+/// A user with a personal replica, and the file `key`.
+fn user() -> User {
+    let user = user_with_az();
+    user.expect("echo made-up > key", 0, "");
+    user
+}
+
+/// What a shell command leaves on the screen.
+fn screen(user: &User, command: &str) -> String {
+    let mut shell = user.shell(r#"python3 -c "$SCREEN_PY" "$TYPED""#);
+    shell.env("SCREEN_PY", SCREEN_PY).env("TYPED", command);
+    run_with_input(&mut shell, "").succeeds().out
+}
+
+/// Compares the commands and their output with the snapshot `name`.
+fn assert_session(name: &str, user: &User, commands: &[&str]) {
+    let mut session = String::new();
+    for command in commands {
+        writeln!(session, "$ {command}\n{}", screen(user, command)).unwrap();
+    }
+
+    // With a relative path, insta would need cargo to find the workspace.
+    let mut settings = insta::Settings::clone_current();
+    settings.set_snapshot_path(concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/tests/commands/getting_started/snapshots"
+    ));
+    settings.set_prepend_module_to_snapshot(false);
+    settings.set_omit_expression(true);
+    settings.bind(|| assert_snapshot!(name, session));
+}
+
+#[test]
+fn keys_routes_and_sandboxes() {
+    assert_session(
+        "everyday",
+        &user(),
+        &[
+            "evermint provider list",
+            STORE_KEY,
+            STORE_KEY,
+            "evermint provider update claude --credential ANTHROPIC_API_KEY=@key --label team=search",
+            "evermint provider get claude",
+            "evermint provider list",
+            "evermint provider rotate claude --wait",
+            "evermint provider login claude",
+            "evermint explain claude",
+            "evermint inference set --provider claude --model claude-sonnet-5-5 --no-check",
+            "evermint inference list",
+            "evermint sandbox create box",
+            "evermint sandbox attach box claude --access read-only",
+            "evermint sandbox detach box claude",
+            "evermint sandbox create work --provider claude --context local",
+            "evermint provider delete claude",
+            "evermint sandbox delete box work",
+            "evermint inference delete inference.local",
+            "evermint provider delete claude",
+            "evermint provider get claude",
+            "evermint cluster settings set shards=8",
+        ],
+    );
+}
+
+#[test]
+fn a_pipe_gets_the_details_and_no_suggestion() {
+    assert_session(
+        "piped",
+        &user(),
+        &[
+            &format!("{STORE_KEY} | cat"),
+            "evermint inference set --provider claude --model m --no-check | cat",
+            "evermint sandbox create box --provider claude | cat",
+        ],
+    );
+}
+
+#[test]
+fn an_expired_login() {
+    assert_session(
+        "expired_login",
+        &user(),
+        &[
+            CREATE,
+            &format!("touch logins/first; {CREATE}"),
+            "evermint provider rotate work --wait",
+            "evermint provider login work",
+            "rm logins/first; evermint provider rotate work --wait",
+            "evermint provider list",
+            "evermint provider list | cat",
+            "evermint provider login work",
+        ],
+    );
+}
+
+#[test]
+fn a_run_gives_the_remedy_once_and_works_as_soon_as_the_user_has_followed_it() {
+    let user = user();
+
+    // The replica waits a long time after each failure, so only the run can cause the retry.
+    user.expect(
+        &format!(
+            "touch logins/first; {CREATE}
+            evermint cluster settings set backoff_base=1m backoff_cap=10m
+            evermint inference set --provider work --model m --no-check
+            sed -i 's/+ 3600/+ 10/; s/^echo/rm ~\\/logins\\/first; echo/' bin/az
+            evermint provider rotate work --wait
+            timeout 60 sh -c 'until evermint -o json provider get work | grep \"live.: false\"; do sleep 0.2; done'
+            ! evermint provider rotate work --wait"
+        ),
+        0,
+        "az login",
+    );
+
+    let call = "curl -sf -d {} $OPENAI_BASE_URL/chat/completions";
+    let run = format!("evermint agent run --provider work -- sh -c '{call} || {call}'");
+    assert_session("run_without_login", &user, &[&run]);
+
+    user.expect(
+        "sed s/token-of/new-token-of/ az > bin/az; touch logins/first
+        evermint agent run --provider work -- true; evermint provider get work",
+        0,
+        " fresh ",
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn failed_runs() {
+    let respond = async |headers: HeaderMap| match headers.get("authorization") {
+        Some(value) if value == "Bearer made-up" => StatusCode::OK,
+        _ => StatusCode::UNAUTHORIZED,
+    };
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let port = listener.local_addr().unwrap().port();
+    tokio::spawn(axum::serve(listener, Router::new().fallback(respond)).into_future());
+
+    let user = user();
+    user.expect(
+        &format!(
+            r#"echo 'id: crm
+credentials: [{{name: key, env_vars: [CRM_KEY], auth_style: bearer}}]
+endpoints: [{{host: 127.0.0.1, port: {port}}}]' | evermint provider profile import -
+            echo 'curl -sf --noproxy "" -x $HTTPS_PROXY -H "authorization: Bearer $CRM_KEY" "$@" http://127.0.0.1:{port}/orders' > call
+            evermint provider create crm --type crm --credential CRM_KEY=@key
+            {STORE_KEY}; evermint sandbox create box --provider claude"#
+        ),
+        0,
+        "",
+    );
+
+    assert_session(
+        "failed_runs",
+        &user,
+        &[
+            "evermint agent run --provider crm -- sh call",
+            "evermint agent run --provider crm -- false",
+            "evermint agent run --provider crm --access read-only -- sh call -X POST",
+            "evermint agent run --provider claude -- sh call",
+            "evermint agent run --provider claude --allow-local 127.0.0.1 -- sh call",
+            "evermint agent run --sandbox box --allow-local 127.0.0.1 -- sh call",
+            "evermint agent run --provider nowhere -- true",
+        ],
+    );
+}
+
+#[test]
+fn guessed_commands_and_short_help() {
+    assert_session(
+        "help",
+        &User::new(),
+        &[
+            "evermint run --provider hub -- true",
+            "evermint status",
+            "evermint login hub",
+            "evermint logs",
+            "evermint ls",
+            "evermint keys run",
+            "evermint agent run -h",
+        ],
+    );
+}
+
+/// Its warnings depend on the machine.
+#[test]
+fn doctor_shows_the_checks_that_pass_only_on_request_or_in_a_pipe() {
+    let user = user();
+    for (command, shows_all) in [
+        ("evermint doctor", false),
+        ("evermint doctor -v", true),
+        ("evermint doctor | cat", true),
+    ] {
+        let shown = screen(&user, command);
+        assert!(!shown.is_empty(), "{command}");
+        assert_eq!(shown.contains("ok       quorum"), shows_all, "{shown}");
+    }
+}
+
+#[test]
+fn errors_in_files_reach_the_person_with_their_line() {
+    assert_session(
+        "files",
+        &user(),
+        &[
+            "echo 'id: [' > a.yaml; evermint provider profile import a.yaml > /dev/null",
+            r"printf '[api]\n\nlistn = 1\n' > a.toml; evermint serve --config a.toml",
+            r"printf '# Tuning\n[cluster]\nticket_ttl = true\n' > a.toml; evermint serve --config a.toml",
+        ],
+    );
+}
+
+#[test]
+fn tab_completes_names_and_gives_up_on_a_silent_cluster() {
+    let user = user();
+    user.expect(
+        &format!(
+            "{STORE_KEY}; evermint sandbox create box; evermint sandbox create other --workspace b"
+        ),
+        0,
+        "",
+    );
+
+    // It accepts connections, and never responds.
+    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+    let gateway = format!("http://{}", silent.local_addr().unwrap());
+    let unanswered = format!("--gateway {gateway} --deadline 10m provider get ''");
+
+    for (words, offered) in [
+        ("provider get c", "claude"),
+        ("agent run --sandbox ''", "box"),
+        ("--workspace b sandbox get ''", "other"),
+        ("provider ge", "get"),
+        (&unanswered, ""),
+    ] {
+        // The lookup is repeated, because a busy machine can miss its time limit.
+        let script = format!(
+            r#"source <(evermint completions bash)
+            COMP_WORDS=(evermint {words}); COMP_CWORD=$((${{#COMP_WORDS[@]}} - 1))
+            until _evermint evermint "${{COMP_WORDS[-1]}}" "${{COMP_WORDS[-2]}}"; [ "${{COMPREPLY[*]}}" = "{offered}" ]
+            do sleep 0.1; done"#
+        );
+        let mut shell = user.shell(r#"timeout 60 bash -c "$SCRIPT""#);
+        let ran = run_with_input(shell.env("SCRIPT", script), "");
+        assert_eq!(ran.code, Some(0), "{words}: {ran:#?}");
+    }
+}
