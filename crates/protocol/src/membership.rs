@@ -74,11 +74,14 @@ pub fn next_step(
     // Remove a lost replica whose address a new one has taken over.
     let has_health =
         |id: &ReplicaId, what: fn(VoterHealth) -> bool| health.get(id).is_some_and(|h| what(*h));
-    // A replica that moved to this address did not join there, and replaces no other one.
+    // The successor has joined later, at this address, and is still there. Otherwise, one of the two
+    // has merely moved. Ids are assigned in the order of the joins.
     let is_replaced = |id: ReplicaId, address: &str| {
-        let mut others = nodes.iter().filter(|(other, _)| **other != id);
-        others.any(|(other, join_address)| {
-            join_address == address && has_health(other, VoterHealth::answers)
+        registered.values().any(|other| {
+            other.id > id
+                && other.peer_address == address
+                && nodes.get(&other.id).is_some_and(|joined| joined == address)
+                && has_health(&other.id, VoterHealth::answers)
         })
     };
     if let Some(replaced) = registered.values().find(|r| {
@@ -256,6 +259,21 @@ mod tests {
         let joined: (&[&[u64]], _) = (&[&[1, 3, 4]], &[(1, "a"), (2, "b"), (3, "c"), (4, "d")][..]);
         let health = [(1, Stable), (2, Lost), (3, Stable), (4, Stable)];
         check("it keeps its place", &moved, joined, &health, None);
+
+        let health = [(1, Stable), (2, Stable), (3, Lost), (4, Stable)];
+        let voters: &[&[u64]] = &[&[1, 2, 4]];
+        check(
+            "nor is it replaced",
+            &moved,
+            (voters, joined.1),
+            &health,
+            None,
+        );
+
+        // Replica 2 has taken the address that 3 has left.
+        let shifted = [(1, "a"), (2, "c"), (3, "e"), (4, "d")];
+        let health = [(1, Stable), (2, Lost), (3, Stable), (4, Stable)];
+        check("the address was free", &shifted, joined, &health, None);
     }
 
     #[test]

@@ -31,8 +31,8 @@ use crate::error::Error;
 use crate::local::{Local, raise};
 use crate::membership::survey::{START_TIMEOUT, Survey};
 use crate::membership::{
-    callers, certificates, drain, join, members, progress, readiness, refused_audit, rejoin,
-    upgrade,
+    callers, certificates, drain, join, members, own_address, progress, readiness, refused_audit,
+    rejoin, upgrade,
 };
 use crate::metrics::Metrics;
 use crate::mutex::lock;
@@ -182,6 +182,7 @@ impl Node {
         configured.retain(|address| *address != peer_address);
         let voters = members::voters(&disk.machine.membership);
         rejoin::before_start(&survey, &views.state(), &voters, &configured).await?;
+        own_address::check_move(&survey, &views.state(), &peer_address).await?;
 
         let network = Network {
             views: views.clone(),

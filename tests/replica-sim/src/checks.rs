@@ -289,7 +289,8 @@ impl World {
         let details = format!("m{index} has exited with {exit:?}");
         match exit {
             Exit::Terminated | Exit::Removed => {}
-            Exit::Cloned if machine.evidence.is_clone => {}
+            Exit::Cloned | Exit::AddressTaken if machine.evidence.is_clone => {}
+            Exit::AddressTaken if machine.copies_address_of.is_some() => {}
             Exit::Damaged if machine.evidence.loss.is_some() => {}
             Exit::Damaged => violated("G4", details),
             // A first start, and the repair of a log, have to create files.
@@ -297,7 +298,7 @@ impl World {
                 if machine.started_at < machine.host.lock().disk.full_until
                     && machine.node().is_none() => {}
             Exit::Other(_) if machine.host.lock().disk.is_broken => {}
-            Exit::Other(_) => violated("G14", details),
+            Exit::Other(_) | Exit::AddressTaken => violated("G14", details),
             Exit::Cloned | Exit::SetBack => {
                 self.checks.violated_unless_fork_is_excused("G11", details)
             }

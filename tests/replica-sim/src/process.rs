@@ -27,6 +27,8 @@ pub const TICKET_TTL_MS: u64 = 6_000;
 pub struct Deployment {
     pub kek: Kek,
     pub peers: Vec<String>,
+    /// The machine whose peer address a process advertises in place of its own.
+    pub copies_address_of: Option<usize>,
     pub log_bytes: u64,
     pub issuers: Arc<Issuers>,
     pub mutant: Option<Mutant>,
@@ -39,6 +41,7 @@ pub enum Exit {
     Damaged,
     Removed,
     Cloned,
+    AddressTaken,
     SetBack,
     Differs,
     Forked,
@@ -134,6 +137,7 @@ impl Exit {
             _ if message == Error::Differs.to_string() => Self::Differs,
             _ if message.contains("is damaged") => Self::Damaged,
             _ if message.starts_with("this replica is also running") => Self::Cloned,
+            _ if message.contains("is the peer address of replica") => Self::AddressTaken,
             _ if message.starts_with("the history of this replica conflicts") => Self::Forked,
             _ => Self::Other(message.to_owned()),
         }
@@ -229,7 +233,7 @@ fn config(host: &'static Host, deployment: &Deployment) -> Config {
 
     let data_dir = host.lock().disk.root.clone();
     Config {
-        peer_address: Some(address(host.index)),
+        peer_address: Some(address(deployment.copies_address_of.unwrap_or(host.index))),
         peers: deployment.peers.clone(),
         bootstrap: Some(bootstrap),
         timing,

@@ -37,6 +37,7 @@ pub enum Scenario {
     RestoredMajority,
     DiskErrorInMint,
     LateReturn,
+    CopiedAddress,
     Mixed,
 }
 
@@ -48,6 +49,7 @@ impl Scenario {
             5 | 13 | 21 | 29 => Self::PartialFailure,
             9 => Self::ElectionInGracePeriod,
             11 => Self::RestoredFirstMachine,
+            14 => Self::CopiedAddress,
             17 => Self::DiskErrorInMint,
             25 => Self::LateReturn,
             27 => Self::RestoredMajority,
@@ -68,7 +70,31 @@ impl World {
             Scenario::RestoredMajority => self.suffer_restore_of_majority(),
             Scenario::DiskErrorInMint => self.suffer_disk_error_in_mint(),
             Scenario::LateReturn => self.suffer_late_return(),
+            Scenario::CopiedAddress => self.suffer_copied_address(),
             Scenario::Mixed => self.suffer_random_faults(),
+        }
+    }
+
+    /// A replica restarts with the peer address of another one, until its operator corrects the
+    /// setting. It has to stay a member.
+    fn suffer_copied_address(&mut self) {
+        self.run_until(GROWN_AT_MS);
+        let mut machines = self.machines_in_use();
+        machines.shuffle(&mut self.rng);
+        let (copy, original) = (machines[0], machines[1]);
+        let replica = self.machines[copy].evidence.replica;
+
+        note(format!("m{copy} gets the peer address of m{original}"));
+        self.stop(copy, Crash::Kill);
+        self.machines[copy].copies_address_of = Some(original);
+        self.checks.disturb_until(FAULTS_END_MS);
+        self.run_until(FAULTS_END_MS);
+
+        self.stop(copy, Crash::Kill);
+        self.machines[copy].copies_address_of = None;
+        self.machines[copy].starts_at = Some(now());
+        if replica.is_some_and(|id| !self.checks.newest().replicas.contains_key(&id)) {
+            violated("G14", format!("m{copy} was removed for a copied address"));
         }
     }
 

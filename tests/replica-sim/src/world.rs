@@ -69,6 +69,8 @@ pub struct Machine {
     pub paused_until: u64,
     /// Whether its settings have `--peers`.
     pub lists_peers: bool,
+    /// The machine from whose settings it has copied `--peer-advertise`.
+    pub copies_address_of: Option<usize>,
     pub snapshots: Vec<MachineSnapshot>,
     pub is_spare: bool,
     pub evidence: Evidence,
@@ -129,6 +131,7 @@ impl World {
                     started_at: 0,
                     paused_until: 0,
                     lists_peers: index > 0 || rng.random(),
+                    copies_address_of: None,
                     snapshots: Vec::new(),
                     is_spare: index == size,
                     evidence: Evidence::default(),
@@ -144,6 +147,7 @@ impl World {
             _ => 120..=130,
         };
         let deployment = Deployment {
+            copies_address_of: None,
             kek: Kek::generate().unwrap(),
             peers: (0..=size).map(address).collect(),
             // With the short log, a replica that was away needs a snapshot.
@@ -310,6 +314,7 @@ impl World {
         if machine.process.is_none() && machine.starts_at.is_some_and(|at| at <= now()) {
             note(format!("m{index} starts"));
             let mut deployment = self.deployment.clone();
+            deployment.copies_address_of = machine.copies_address_of;
             if !machine.lists_peers {
                 deployment.peers.clear();
             }
@@ -343,7 +348,10 @@ impl World {
             Exit::Other(_) => self.machines[index].starts_at = Some(now() + 1_000),
             Exit::Forked | Exit::SetBack => self.machines[index].starts_at = None,
             Exit::Damaged | Exit::Differs => self.replace_disk(index),
-            Exit::Removed | Exit::Cloned => {
+            Exit::AddressTaken if !self.machines[index].evidence.is_clone => {
+                self.machines[index].starts_at = Some(now() + 5_000);
+            }
+            Exit::Removed | Exit::Cloned | Exit::AddressTaken => {
                 let machine = &mut self.machines[index];
                 machine.host.lock().disk.load(&Image::default());
                 machine.snapshots.clear();

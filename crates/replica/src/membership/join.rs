@@ -20,7 +20,7 @@ use tonic::Code;
 use crate::config::Config;
 use crate::error::Error;
 use crate::local::Local;
-use crate::membership::upgrade;
+use crate::membership::{own_address, upgrade};
 use crate::network::peer_status::names;
 use crate::network::peers::{PeerClients, PeerError};
 use crate::network::security::{Security, sign_join};
@@ -67,6 +67,8 @@ pub(crate) async fn join_or_bootstrap(
         for (peer, answer) in others.iter().zip(&hellos) {
             match answer {
                 Ok(answer) if answer.replica != 0 => {
+                    let me = identity.installation;
+                    own_address::check_join(peers, &answer.cluster, me, peer_address).await?;
                     match joiner.join(peer, &answer.challenge).await {
                         Ok(member) => return Ok(member),
                         Err(JoinError::Permanent(error)) => return Err(error),

@@ -7,6 +7,7 @@ pub(crate) mod fork;
 pub(crate) mod join;
 pub(crate) mod join_limiter;
 pub(crate) mod members;
+pub(crate) mod own_address;
 pub(crate) mod progress;
 pub(crate) mod readiness;
 pub(crate) mod refused;

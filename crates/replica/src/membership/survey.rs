@@ -138,7 +138,7 @@ impl<'a> Survey<'a> {
         }
     }
 
-    async fn hello(&self, address: &str) -> Option<wire::HelloResponse> {
+    pub(crate) async fn hello(&self, address: &str) -> Option<wire::HelloResponse> {
         timeout(self.timeout, self.peers.hello(address))
             .await
             .ok()?

@@ -86,3 +86,38 @@ async fn replicas_that_exchange_their_addresses_replace_nobody() {
     assert_eq!(nodes[0].state().replicas.len(), 3);
     all_members(&nodes).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_copied_address_of_a_member_is_refused_and_costs_no_vote() {
+    let mut cluster = cluster(3).await;
+    let (home, node) = cluster.remove(2);
+    let id = node.identity().0;
+    node.shutdown().await;
+    drop(node);
+
+    let (other_home, other) = cluster.remove(1);
+    let (other_id, address) = (other.identity().0, other_home.address.to_string());
+    let peers = vec![cluster[0].0.address.to_string()];
+    let refusal = async |home: &Home, who: &str| {
+        let config = Config {
+            peer_address: Some(address.clone()),
+            peers: peers.clone(),
+            ..home.config()
+        };
+        let error = Node::start(config).await.err().unwrap().to_string();
+        let expected =
+            format!("{who} advertises {address}, which is the peer address of replica {other_id};");
+        assert!(error.contains(&expected), "{error}");
+    };
+    refusal(&Home::new(), "this new replica").await;
+    refusal(&home, &format!("replica {id}")).await;
+
+    // A move is refused while the other replica is down, too.
+    other.shutdown().await;
+    drop(other);
+    refusal(&home, &format!("replica {id}")).await;
+
+    let node = home.restart().await;
+    serves(&node, 1).await;
+    assert_eq!(node.state().replicas.len(), 3);
+}
