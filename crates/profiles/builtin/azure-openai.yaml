@@ -68,6 +68,9 @@ config:
     aliases: [endpoint, base_url]
     description: Another host or base URL, such as https://NAME.openai.azure.us or that of a Foundry project
     format: url
+  - name: AZURE_OPENAI_DOMAIN
+    description: Keeps the resource's keys in Azure's public cloud; an endpoint in that cloud sets it
+    one_of: [azure.com]
 endpoints:
   - {host: "*.openai.azure.com", port: 443, protocol: rest}
   - {host: "*.openai.azure.us", port: 443, protocol: rest}
@@ -83,6 +86,10 @@ servers:
     when: {url: ["{name}.**.azure.{cloud}"]}
     replaces: [azure.com, azure.us, azure.cn]
     hosts: ["{name}.openai.azure.{cloud}", "{name}.cognitiveservices.azure.{cloud}", "{name}.services.ai.azure.{cloud}"]
+  - keys_only: true
+    when: {AZURE_OPENAI_RESOURCE: ["{name}"], AZURE_OPENAI_DOMAIN: [azure.com]}
+    replaces: [azure.com, azure.us, azure.cn]
+    hosts: ["{name}.openai.azure.com", "{name}.cognitiveservices.azure.com", "{name}.services.ai.azure.com"]
   # A name without a URL does not tell the cloud.
   - keys_only: true
     when: {AZURE_OPENAI_RESOURCE: ["{name}"]}

@@ -17,6 +17,7 @@ mod schema;
 mod schema_types;
 mod secrets;
 mod send;
+mod stopped_routes;
 mod view;
 mod wait;
 
@@ -130,7 +131,7 @@ impl DiffArgs {
 
     async fn compare(&self, client: &ClientContext) -> Result<Report> {
         let (files, set, pruning) = self.prepare(client).await?;
-        let plan = Sender {
+        let mut plan = Sender {
             files: &files,
             set: &set,
             adopt: self.adopt,
@@ -139,6 +140,7 @@ impl DiffArgs {
         }
         .plan()
         .await?;
+        stopped_routes::drop_settled(&mut plan, &files, &pruning.obsolete);
 
         let mut changes: Vec<_> = plan
             .iter()
@@ -182,7 +184,8 @@ impl ApplyArgs {
             check: self.wait.is_some(),
             client,
         };
-        let plan = sender.plan().await?;
+        let mut plan = sender.plan().await?;
+        stopped_routes::drop_settled(&mut plan, &files, &pruning.obsolete);
 
         let inputs = client.inputs.clone().with(&files.inputs);
         let outputs = conflicts::secret_files(&files, &plan, &inputs)

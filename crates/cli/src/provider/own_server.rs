@@ -33,6 +33,7 @@ enum Form {
     Gateway(&'static [&'static str]),
 }
 
+const GEMINI_KEYS: &[&str] = &["GEMINI_API_KEY", "GOOGLE_API_KEY"];
 const GITHUB_KEYS: &[&str] = &["GITHUB_TOKEN", "GH_TOKEN"];
 const GITHUB_HOST: &str = "GITHUB_HOST";
 const GITHUB: &str = "github.com";
@@ -63,7 +64,7 @@ const CONVENTIONS: &[Convention] = &[
         servers: &["AZURE_OPENAI_ENDPOINT", "AZURE_API_BASE", "AZURE_OPENAI_BASE_URL"],
         form: Form::BaseUrl,
     },
-    Convention { keys: &["GEMINI_API_KEY", "GOOGLE_API_KEY"], servers: &["GOOGLE_GEMINI_BASE_URL", "GEMINI_API_BASE", "GEMINI_BASE_URL"], form: Form::BaseUrl },
+    Convention { keys: GEMINI_KEYS, servers: &["GOOGLE_GEMINI_BASE_URL", "GEMINI_API_BASE", "GEMINI_BASE_URL"], form: Form::BaseUrl },
     Convention { keys: &["NVIDIA_API_KEY"], servers: &["NVIDIA_BASE_URL", "NVIDIA_NIM_API_BASE"], form: Form::BaseUrl },
     Convention { keys: &["OPENROUTER_API_KEY"], servers: &["OPENROUTER_BASE_URL", "OPENROUTER_API_BASE"], form: Form::BaseUrl },
     Convention { keys: &["DEEPINFRA_API_KEY", "DEEPINFRA_TOKEN"], servers: &["DEEPINFRA_BASE_URL", "DEEPINFRA_API_BASE"], form: Form::BaseUrl },
@@ -93,6 +94,17 @@ const CONVENTIONS: &[Convention] = &[
     },
     Convention { keys: GITHUB_KEYS, servers: &["GITHUB_SERVER_URL", GITHUB_HOST, "GITHUB_API_URL"], form: Form::Host(GITHUB_HOST, GITHUB) },
 ];
+
+/// In its mode for Vertex AI, Google's SDK sends a key of the Gemini API to another base URL. That
+/// server has other paths than the Gemini API, so it cannot be the provider's base URL.
+const VERTEX_MODE: Convention = Convention {
+    keys: GEMINI_KEYS,
+    servers: &["GOOGLE_VERTEX_BASE_URL"],
+    form: Form::ServerOfKey(&["googleapis.com"]),
+};
+
+/// The variables that select that mode. The first that is set counts.
+const VERTEX_SWITCHES: [&str; 2] = ["GOOGLE_GENAI_USE_ENTERPRISE", "GOOGLE_GENAI_USE_VERTEXAI"];
 
 /// A setting that names the server of a key that was found.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -169,7 +181,14 @@ pub(super) fn of_variables(
     let ignores_endpoints = machine.variable(AWS_IGNORES_ENDPOINTS);
     let ignores_endpoints = ignores_endpoints.is_some_and(|text| text.eq_ignore_ascii_case("true"));
 
-    let by_convention = CONVENTIONS.iter().find_map(|convention| {
+    let switch = VERTEX_SWITCHES
+        .iter()
+        .find_map(|name| machine.variable(name));
+    let uses_vertex = switch.is_some_and(|text| text == "1" || text.eq_ignore_ascii_case("true"));
+    let vertex_mode = uses_vertex.then_some(&VERTEX_MODE);
+
+    let mut conventions = vertex_mode.into_iter().chain(CONVENTIONS);
+    let by_convention = conventions.find_map(|convention| {
         let key = convention
             .keys
             .iter()

@@ -203,7 +203,8 @@ impl Tx<'_> {
 
     fn trail_of(&self, command: &str) -> Trail {
         let is_of_task = OF_TASKS.contains(&command) && self.state.has(Feature::TaskRecords);
-        if is_of_task || ALWAYS_ROUTINE.contains(&command) {
+        let is_user_key = command == "set-user-key" && self.state.has(Feature::RoutineUserKeys);
+        if is_of_task || is_user_key || ALWAYS_ROUTINE.contains(&command) {
             Trail::Routine
         } else {
             Trail::Security

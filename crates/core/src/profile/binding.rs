@@ -34,7 +34,7 @@ impl Binding {
     }
 
     /// Like `of_url`, for a URL that the caller has already validated.
-    pub(crate) fn below(url: &str) -> Option<Self> {
+    pub fn below(url: &str) -> Option<Self> {
         let (scheme, rest) = url.split_once("://")?;
         let rest = rest.split(['?', '#']).next()?;
         let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
@@ -61,7 +61,7 @@ impl Binding {
     }
 
     /// Whether this binding matches the host and the port of `other`. Paths are ignored.
-    pub(crate) fn has_host_of(&self, other: &Self) -> bool {
+    pub fn has_host_of(&self, other: &Self) -> bool {
         // If `other` has a pattern too, only an identical pattern counts as a match.
         self.port == other.port
             && (self.host == other.host

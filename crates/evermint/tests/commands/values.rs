@@ -15,16 +15,16 @@ async fn a_value_is_read_from_a_file_standard_input_the_environment_or_the_line(
         "--credential=B=-",
         "--credential=C=env:C_VALUE",
         "--credential=D",
-        "--config=region=env:REGION",
+        "--config=api_host=env:HOST",
     ]);
     create
         .env("C_VALUE", "from-the-environment")
         .env("D", "by-its-name")
-        .env("REGION", "europe-west4");
+        .env("HOST", "api.example");
     let created = run_with_input(&mut create, "from-standard-input\r\n");
     assert_eq!(created.code, Some(0), "{created:#?}");
     assert_eq!(created.err, "");
-    assert!(created.out.contains("region=europe-west4"), "{created:?}");
+    assert!(created.out.contains("api_host=api.example"), "{created:?}");
     let plain = [
         "provider",
         "update",

@@ -21,6 +21,7 @@ use evermint_core::version::Feature;
 use evermint_proto::reason::Reason;
 use evermint_proto::{Method as _, v1};
 
+use super::plan::diff::stopped_route;
 use super::{Operations, Written};
 use crate::auth::caller::{Call, Permit};
 use crate::error::{self, Error};
@@ -36,6 +37,8 @@ pub(crate) struct Moves {
     /// The providers that were read, so that the change is refused if one changes meanwhile.
     pub(super) based_on: Vec<(ProviderId, Position)>,
     pub(super) warnings: Vec<String>,
+    /// The subjects of those warnings that say that a route stops working.
+    pub(super) stopped_routes: Vec<v1::RouteWarning>,
     /// The destinations that each credential gains and loses.
     pub(crate) destinations: Vec<v1::DestinationChange>,
 }
@@ -94,7 +97,9 @@ impl Moves {
                 && old.conflict_of(&route.name).is_none()
             {
                 let warning = format!("route {} stops working: {conflict}", route.name);
-                self.warnings.push(warning);
+                self.warnings.push(warning.clone());
+                self.stopped_routes
+                    .push(stopped_route(provider, route, warning));
             }
         }
 

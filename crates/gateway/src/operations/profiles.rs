@@ -301,7 +301,10 @@ impl Operations {
             for route in broken_routes(&state, (old, provider), (new, provider)) {
                 effects.push((
                     Severity::Error,
-                    format!("{route}; use another id, or change or delete the route first"),
+                    format!(
+                        "{}; use another id, or change or delete the route first",
+                        route.warning
+                    ),
                 ));
             }
 

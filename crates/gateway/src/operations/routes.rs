@@ -35,6 +35,7 @@ pub(crate) struct StoredRoute {
     pub(crate) problem: Option<String>,
     pub(crate) replaced: Option<Arc<Route>>,
     pub(crate) warnings: Vec<String>,
+    pub(crate) stopped_routes: Vec<v1::RouteWarning>,
     pub(crate) is_doubtful: bool,
     pub(crate) destinations: Vec<v1::DestinationChange>,
 }
@@ -103,6 +104,7 @@ impl Operations {
             problem: planned.problem,
             replaced,
             warnings: [planned.warnings, moves.warnings].concat(),
+            stopped_routes: moves.stopped_routes,
             is_doubtful: planned.is_doubtful,
             destinations: moves.destinations,
         };

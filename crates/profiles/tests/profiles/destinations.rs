@@ -36,6 +36,7 @@ const ROWS: &[(&str, &str, &str, &str)] = &[
     ("azure-openai/AZURE_OPENAI_API_KEY", "resource=Acme", "acme.openai.azure.com acme.services.ai.azure.com acme.cognitiveservices.azure.com", "globex.openai.azure.com globex.services.ai.azure.com"),
     ("azure-openai/AZURE_OPENAI_API_KEY", "endpoint=https://acme.openai.azure.us", "acme.openai.azure.us", "acme.openai.azure.com globex.openai.azure.us"),
     ("azure-openai/AZURE_OPENAI_API_KEY", "endpoint=https://acme.azure-api.net", "acme.azure-api.net", "acme.openai.azure.com globex.azure-api.net"),
+    ("azure-openai/AZURE_OPENAI_API_KEY", "resource=acme AZURE_OPENAI_DOMAIN=azure.com", "acme.openai.azure.com acme.services.ai.azure.com", "acme.openai.azure.us acme.cognitiveservices.azure.cn"),
     ("azure-openai/EU_KEY", "resource=acme", "acme.openai.azure.com", "globex.openai.azure.com"),
     ("azure-openai/EU_KEY", "resource=acme server.EU_KEY=https://acme-eu.openai.azure.com", "acme-eu.openai.azure.com", "acme.openai.azure.com globex.openai.azure.com"),
     ("azure-openai/AZURE_OPENAI_API_KEY", "resource=acme allow_vendor_hosts=false", "acme.openai.azure.com", "globex.openai.azure.com acme.openai.azure.us"),
@@ -132,7 +133,7 @@ const ROWS: &[(&str, &str, &str, &str)] = &[
 ];
 
 /// The endpoints of a credential. `token_url` and `param.scope` belong to its refresh.
-fn endpoints(credential: &str, entered: &str) -> Vec<Binding> {
+pub(crate) fn endpoints(credential: &str, entered: &str) -> Vec<Binding> {
     let (id, key) = credential.split_once('/').unwrap_or((credential, ""));
     let profile = catalog()
         .builtin_named(&id.parse().unwrap())

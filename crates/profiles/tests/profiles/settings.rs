@@ -9,6 +9,8 @@ use evermint_core::profile::{Format, Profile};
 use evermint_core::strategy::Strategy;
 use evermint_profiles::catalog;
 
+use crate::destinations::endpoints;
+
 type Settings = BTreeMap<String, String>;
 
 fn samples(format: &Format) -> Vec<String> {
@@ -50,9 +52,17 @@ fn effects(profile: &Profile, settings: &Settings) -> String {
     let specs = profile.credentials.iter().flat_map(|c| &c.refresh);
     let plans =
         Vec::from_iter(specs.map(|spec| profile.plan(spec, settings, RefreshRequest::default())));
+    let entered = Vec::from_iter(
+        settings
+            .iter()
+            .map(|(name, value)| format!("{name}={value}")),
+    );
+    let keys = profile.credentials.iter().flat_map(|c| c.env_vars.first());
+    let hosts = keys.map(|key| endpoints(&format!("{}/{key}", profile.id), &entered.join(" ")));
     format!(
         "{:?}",
         (
+            Vec::from_iter(hosts),
             routes,
             plans,
             profile.bindings(settings),

@@ -534,6 +534,10 @@ impl<'a> ProviderDestinations<'a> {
         self.routes.iter().find(|routed| routed.route.name == *name)
     }
 
+    fn has_base_url_at_vendor(&self) -> bool {
+        self.base_url.as_ref().is_some_and(|api| !api.is_gateway)
+    }
+
     /// Whether the base URL replaces the vendor, and no route leads programs to it.
     pub(crate) fn has_unrouted_gateway(&self) -> bool {
         let is_gateway = self.base_url.as_ref().is_some_and(|api| api.is_gateway);

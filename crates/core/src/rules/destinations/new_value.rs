@@ -106,7 +106,10 @@ impl Draft<'_> {
         for key in &self.provider.credentials {
             let is_new_value = match before.provider.servers.get(key) {
                 Some(_) => supplied.values.contains(key),
-                None => self.has_earlier_routes(key, declared),
+                None => {
+                    self.has_earlier_routes(key, declared)
+                        || self.has_earlier_vendor_url(key, before, declared)
+                }
             };
             if !is_new_value {
                 changes.push((key.clone(), ValueChange::SameValue));
@@ -144,6 +147,25 @@ impl Draft<'_> {
         } else {
             given.iter().any(|routed| routed.conflict.is_some())
         }
+    }
+
+    /// Whether a new static credential comes with a route to a gateway, while the provider keeps a
+    /// base URL at the vendor that was set for another key.
+    fn has_earlier_vendor_url(
+        &self,
+        key: &CredentialKey,
+        before: &Self,
+        declared: &BTreeSet<Name>,
+    ) -> bool {
+        let view = self.destinations();
+        let leads_to_gateway = view.routes_with(key).any(|routed| {
+            let is_gateway = routed.api.as_ref().is_some_and(|api| api.is_gateway);
+            is_gateway && declared.contains(&routed.route.name)
+        });
+        leads_to_gateway
+            && !view.refreshes.contains_key(key)
+            && view.has_base_url_at_vendor()
+            && before.destinations().has_base_url_at_vendor()
     }
 
     /// Whether a credential has working routes, and none of them leads to its `server.KEY`.
@@ -184,10 +206,11 @@ impl Draft<'_> {
             }
         }
 
-        // A gateway may pass on the vendor's own credential, so a base URL at the vendor still
-        // counts. The inference decides afterwards whether this credential can be the vendor's.
-        let is_at_vendor = (self.destinations().base_url).is_some_and(|api| !api.is_gateway);
-        if is_at_vendor && !self.provider.config.contains_key(&setting) {
+        // A gateway may pass on a token that the vendor has minted, so a base URL at the vendor
+        // still counts for such a token.
+        let view = self.destinations();
+        let is_vendors_token = view.refreshes.contains_key(key) && view.has_base_url_at_vendor();
+        if is_vendors_token && !self.provider.config.contains_key(&setting) {
             named.extend(self.server_by_address(key));
         }
         self.set_server(key, named);

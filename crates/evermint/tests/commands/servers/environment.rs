@@ -249,3 +249,30 @@ async fn an_import_needs_no_scope_for_routes() {
     assert_eq!(Vec::from_iter(team.hosts_with("new")), ["llm.corp.example"]);
     team.0.stop().await;
 }
+
+/// The conditions are those of `_base_url.py` and `_api_client.py` in google-genai 3.12.
+#[tokio::test(flavor = "multi_thread")]
+async fn googles_base_url_for_vertex_counts_in_that_mode_only() {
+    let team = Team::start().await;
+    let (on, off) = (
+        "GOOGLE_GENAI_USE_VERTEXAI=True",
+        "GOOGLE_GENAI_USE_ENTERPRISE=false",
+    );
+    let rows = [
+        (on.to_owned(), GATEWAY, false),
+        ("GOOGLE_GENAI_USE_ENTERPRISE=1".to_owned(), GATEWAY, false),
+        (format!("{on} {off}"), GATEWAY, true),
+        (String::new(), GATEWAY, true),
+        (on.to_owned(), "https://aiplatform.googleapis.com", true),
+    ];
+    for (n, (mode, url, is_googles)) in rows.into_iter().enumerate() {
+        let created = team.ok(&format!(
+            "{mode} GOOGLE_API_KEY=own GOOGLE_VERTEX_BASE_URL={url} \
+             provider create p{n} --type gemini --from-existing -o json"
+        ));
+        let created: Value = serde_json::from_str(&created.out).unwrap();
+        let hosts = created["provider"]["credentials"][0]["destinations"].to_string();
+        assert_eq!(hosts.contains("googleapis.com"), is_googles, "{mode} {url}");
+    }
+    team.0.stop().await;
+}

@@ -3,8 +3,11 @@
 mod api_host;
 mod environment;
 mod exports;
+mod leftovers;
+mod own_issuer;
 mod profiles;
 mod stopped_routes;
+mod unused_settings;
 
 use std::collections::BTreeSet;
 

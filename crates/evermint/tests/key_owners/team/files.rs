@@ -41,6 +41,31 @@ impl Team<'_> {
         outcome.map_err(|fault| format!("after an earlier file, {fault}"))
     }
 
+    /// Uses the vendor by its `base_url`, and then edits only the key and the route of that file.
+    pub(super) async fn leave_vendor_by_route(&mut self) -> Result<(), String> {
+        if self.kind == Kind::Company || self.dice.one_in(3) {
+            return Ok(());
+        }
+        let gateway = self.dice.pick(self.kind.owners().split_off(1));
+        for (owner, naming) in [
+            (VENDOR, Naming::BaseUrl),
+            (gateway, Naming::RouteBesideVendor),
+        ] {
+            let setup = Setup {
+                owner,
+                source: Source::Static(self.new_value(owner)),
+                naming,
+                subscription: None,
+                second_route: None,
+                names_key: self.dice.one_in(2),
+            };
+            self.apply(&setup).await?;
+        }
+        self.tally.old_vendor_urls += 1;
+        self.rotate().await?;
+        self.export().await
+    }
+
     /// Moves to a command that prints its key only at a later attempt. The old key stays meanwhile.
     pub(super) async fn apply_file_with_failing_command(&mut self) -> Result<(), String> {
         if !self.dice.one_in(3) {

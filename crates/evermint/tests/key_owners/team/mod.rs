@@ -48,6 +48,8 @@ struct Tally {
     followed_warnings: usize,
     arrivals: usize,
     restored_files: usize,
+    /// Files that brought a gateway's key while their `base_url` still named the vendor.
+    old_vendor_urls: usize,
     exports: usize,
     trial_routes: usize,
     /// Those that took a key from a host to which no route leads, as the manual says they do.
@@ -86,6 +88,7 @@ async fn a_teams_files_and_commands_keep_each_value_with_its_server() {
         tally.bundles.pairs,
         tally.arrivals,
         tally.restored_files,
+        tally.old_vendor_urls,
         tally.exports,
         tally.trial_routes,
         tally.compared_steps,
@@ -173,7 +176,10 @@ impl<'s> Team<'s> {
         self.create().await?;
         for step in 0..=STEPS {
             match self.dice.below(24) {
-                _ if step == STEPS => self.apply_file_with_failing_command().await?,
+                _ if step == STEPS => {
+                    self.leave_vendor_by_route().await?;
+                    self.apply_file_with_failing_command().await?;
+                }
                 0..=2 => self.apply_new_file().await?,
                 3..=5 => self.apply_earlier_file().await?,
                 6..=10 => self.move_by_command().await?,

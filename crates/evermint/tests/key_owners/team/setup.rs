@@ -86,6 +86,8 @@ pub(super) enum Naming {
     Route,
     BaseUrlAndRoute,
     ServerAndRoute,
+    /// By the URL of its route, while `base_url` still names the vendor.
+    RouteBesideVendor,
     /// Not at all: its route leads to the host of the profile.
     Profile,
 }
@@ -106,8 +108,11 @@ pub(super) struct Setup {
 
 impl Setup {
     pub(super) fn has_route_url(&self) -> bool {
-        use Naming::{BaseUrlAndRoute, Route, ServerAndRoute};
-        matches!(self.naming, Route | BaseUrlAndRoute | ServerAndRoute)
+        use Naming::{BaseUrlAndRoute, Route, RouteBesideVendor, ServerAndRoute};
+        matches!(
+            self.naming,
+            Route | BaseUrlAndRoute | ServerAndRoute | RouteBesideVendor
+        )
     }
 
     /// The name, the server and the declaration of each route.
@@ -152,6 +157,7 @@ impl Setup {
                 json!({ "base_url": url })
             }
             Naming::ServerAndRoute => json!({ format!("server.{key}"): url }),
+            Naming::RouteBesideVendor => json!({ "base_url": kind.url_of(VENDOR) }),
             Naming::Route | Naming::Profile => json!({}),
         };
         let mut provider = json!({ "name": "llm", "type": kind.id(), "config": config });

@@ -8,8 +8,9 @@ use std::sync::Arc;
 
 use evermint_core::command::{Answer, ApplyPlan, Command, Refusal, SetUserKey, UpdateConnector};
 use evermint_core::connector::{NO_LOGINS, UserId};
-use evermint_core::destinations::{Destinations, ProviderDestinations, Refreshes};
+use evermint_core::destinations::{Destinations, ProviderDestinations, Refreshes, server_setting};
 use evermint_core::id::{CredentialId, ProviderId};
+use evermint_core::profile::binding::Binding;
 use evermint_core::profile::catalog::{Catalog, CatalogEntry};
 use evermint_core::profile::{Profile, Scope};
 use evermint_core::provider::Provider;
@@ -192,7 +193,7 @@ pub(crate) fn check_server_stays(
 
     let [before, after] =
         change.map(|(profile, provider)| Server::new(state, catalog, profile, provider, &models));
-    if before == after {
+    if before == after || after.completes(&before, connector) {
         return Ok(());
     }
 
@@ -216,6 +217,25 @@ struct Server {
 }
 
 impl Server {
+    /// Whether the keys could reach no host `before`, and reach only the one in the setting
+    /// `server.KEY` for which the users have entered them.
+    fn completes(&self, before: &Self, connector: &Provider) -> bool {
+        let key = connector.credentials.first();
+        let url = key.and_then(|key| connector.config.get(&server_setting(key)));
+        let Some(named) = url.and_then(|url| Binding::below(url)) else {
+            return false;
+        };
+
+        let is_named = |url: &String| {
+            url.is_empty() || Binding::below(url).is_some_and(|at| named.has_host_of(&at))
+        };
+        let mut endpoints = self.destinations.iter().flat_map(Destinations::all);
+        let mut apis = self.model_apis.iter().flatten();
+        before.destinations.iter().all(|old| old.all().is_empty())
+            && endpoints.all(|at| named.has_host_of(&at))
+            && apis.all(|(url, fallback)| is_named(url) && is_named(fallback))
+    }
+
     fn new(
         state: &State,
         catalog: &Catalog,

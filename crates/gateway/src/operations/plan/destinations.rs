@@ -20,6 +20,7 @@ use evermint_core::upstream::RouteUpstream;
 use evermint_proto::reason::Reason;
 
 use super::Planner;
+use super::diff::stopped_route;
 use super::stages::Steps;
 use crate::error::{self, Error};
 use crate::operations::route_plan::set_route_command;
@@ -190,10 +191,14 @@ impl Planner<'_> {
                     }
                 }
 
-                steps.changes.warnings.push(match successor {
-                    Some(new) => format!("route {} uses {new} instead of {key}", route.name),
-                    None => self.check_removal(route, key)?,
-                });
+                if let Some(new) = successor {
+                    let warning = format!("route {} uses {new} instead of {key}", route.name);
+                    steps.changes.warnings.push(warning);
+                } else {
+                    let warning = self.check_removal(route, key)?;
+                    let stopped = stopped_route(provider, route, warning);
+                    steps.changes.stop_route(stopped);
+                }
             }
         }
         Ok(commands)

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 
+use evermint_core::provider::{Provider, Route};
 use evermint_proto::v1;
 use serde::Serialize;
 use serde_json::Value;
@@ -20,7 +21,23 @@ const SECRET: &str = "(secret)";
 pub(crate) struct Diff {
     pub(crate) fields: Vec<v1::ResourceChange>,
     pub(crate) warnings: Vec<String>,
+    /// The subjects of those warnings that say that a route stops working.
+    pub(crate) stopped_routes: Vec<v1::RouteWarning>,
     pub(crate) destinations: Vec<v1::DestinationChange>,
+}
+
+/// Describes a route of `provider` that stops working.
+pub(crate) fn stopped_route(
+    provider: &Provider,
+    route: &Route,
+    warning: String,
+) -> v1::RouteWarning {
+    v1::RouteWarning {
+        workspace: route.workspace.to_string(),
+        name: route.name.to_string(),
+        provider: provider.name.to_string(),
+        warning,
+    }
 }
 
 impl Diff {
@@ -32,6 +49,25 @@ impl Diff {
             from: from.to_owned(),
             to: to.to_owned(),
         });
+    }
+
+    /// Warns that a route stops working, unless there is a warning about it already.
+    pub(crate) fn stop_route(&mut self, route: v1::RouteWarning) {
+        let mut known = self.stopped_routes.iter();
+        if !known.any(|known| (&known.workspace, &known.name) == (&route.workspace, &route.name)) {
+            self.warnings.push(route.warning.clone());
+            self.stopped_routes.push(route);
+        }
+    }
+
+    /// Removes the warning that the route `name` stops working.
+    pub(super) fn resume_route(&mut self, name: &str) {
+        for route in self
+            .stopped_routes
+            .extract_if(.., |route| route.name == name)
+        {
+            self.warnings.retain(|warning| *warning != route.warning);
+        }
     }
 
     /// Marks the fields whose names start with `prefix` as widening access.

@@ -26,6 +26,7 @@ pub(crate) mod long_lived;
 mod material;
 pub(crate) mod misnamed;
 mod normalize;
+mod own_issuer;
 pub(crate) mod refresh;
 mod servers;
 mod settings;
@@ -52,9 +53,10 @@ use evermint_core::provider::Provider;
 use evermint_core::state::State;
 use evermint_core::suggest;
 use evermint_core::time::CalendarMs;
+use evermint_proto::v1;
 
 use self::change::{ProviderChange, Subject};
-use self::diff::{Diff, difference};
+use self::diff::{Diff, difference, stopped_route};
 use self::normalize::{Intent, LoginStep, Removals, Target, Unchanged};
 use self::refresh::PlannedRefresh;
 use self::refresh::StoredClient;
@@ -345,6 +347,9 @@ impl<'a> Planner<'a> {
         fields.finish(|| Some(()))?;
 
         let refreshes = self.refreshes(&provider, sorted.refresh)?;
+        for refresh in &refreshes {
+            self.check_own_issuer(&provider, refresh)?;
+        }
         provider.connector = self.merged_connector(&refreshes, removals);
         Ok((
             Merged {
@@ -394,6 +399,13 @@ impl<'a> Planner<'a> {
             warnings,
             ..Diff::default()
         };
+        if let Some((profile, stored)) = self.profile.zip(self.stored)
+            && stored.config != draft.provider.config
+        {
+            for route in broken_routes(self.state, (profile, stored), (profile, &draft.provider)) {
+                changes.stop_route(route);
+            }
+        }
         if let Some(stored) = self.stored
             && self.intent.unchanged == Unchanged::Skipped
         {
@@ -522,18 +534,15 @@ impl<'a> Planner<'a> {
     }
 
     fn warnings(&self, provider: &Provider) -> Vec<String> {
-        match (self.profile, self.stored) {
-            (None, _) if self.change.kind.is_some() => vec![format!(
-                "no profile describes the type {}, so agents know no API for its credentials; {} \
-                 shows the types",
-                provider.kind,
-                suggest!("provider profile list").in_workspace(&provider.workspace)
-            )],
-            (Some(profile), Some(stored)) if stored.config != provider.config => {
-                broken_routes(self.state, (profile, stored), (profile, provider))
-            }
-            _ => Vec::new(),
+        if self.profile.is_some() || self.change.kind.is_none() {
+            return Vec::new();
         }
+        vec![format!(
+            "no profile describes the type {}, so agents know no API for its credentials; {} \
+             shows the types",
+            provider.kind,
+            suggest!("provider profile list").in_workspace(&provider.workspace)
+        )]
     }
 
     /// Adds the commands that create a provider or a connector.
@@ -630,7 +639,7 @@ pub(crate) fn broken_routes(
     state: &State,
     before: (&Profile, &Provider),
     after: (&Profile, &Provider),
-) -> Vec<String> {
+) -> Vec<v1::RouteWarning> {
     let routes = state
         .routes
         .values()
@@ -644,10 +653,11 @@ pub(crate) fn broken_routes(
         });
         let problem = old_upstream.ok().and(new_upstream.err())?;
         let provider = &before.1.name;
-        Some(format!(
+        let warning = format!(
             "route {}/{} to provider {provider} stops working: {problem}",
             route.workspace, route.name
-        ))
+        );
+        Some(stopped_route(after.1, route, warning))
     });
     broken.collect()
 }

@@ -12,6 +12,7 @@ use evermint_core::profile::login::setting;
 
 use super::Planner;
 use super::change::Mode;
+use super::settings::AZURE_DOMAIN;
 
 /// How a request relates to what is stored.
 #[derive(Clone, Copy)]
@@ -140,9 +141,10 @@ impl<'a> Planner<'a> {
         {
             for (name, value) in &stored.config {
                 // Deleting a route can store these settings, to keep a model gateway's key from the
-                // vendor. Leaving them out of a file does not lift that restriction; only another
-                // value does.
+                // vendor, and so can an Azure endpoint. Leaving them out of a file does not lift
+                // that restriction; only another value does.
                 let withholds = (name == ALLOW_VENDOR_HOSTS && value == "false")
+                    || name == AZURE_DOMAIN
                     || stored
                         .credentials
                         .iter()

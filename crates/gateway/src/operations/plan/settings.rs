@@ -3,9 +3,11 @@
 use evermint_core::command::Refusal;
 use evermint_core::destinations::{ALLOW_VENDOR_HOSTS, SERVER_PREFIX};
 use evermint_core::profile::Format;
+use evermint_core::profile::binding::Binding;
 use evermint_core::profile::login::setting;
 use evermint_core::profile::refresh::RefreshRequest;
 use evermint_core::provider::Provider;
+use evermint_core::suggest;
 use evermint_core::suggestion::inert;
 use evermint_core::upstream::UpstreamUrl;
 use evermint_core::version::Feature;
@@ -15,7 +17,30 @@ use super::refresh::PlannedRefresh;
 use crate::error::{self, Error};
 use crate::validate::entry;
 
+/// The setting of `azure-openai` that tells the cloud of its resource.
+pub(super) const AZURE_DOMAIN: &str = "AZURE_OPENAI_DOMAIN";
+
 impl Planner<'_> {
+    /// Records the cloud of an Azure endpoint that is stored as the name of its resource. In the
+    /// other clouds, that name can be somebody else's.
+    ///
+    /// Unchanged settings stay as they are, so that a repeated file or a rotation moves no key. So
+    /// do those of a connector that has keys, whose server cannot change.
+    pub(super) fn keep_azure_cloud(&self, provider: &mut Provider) {
+        let mut known = self.profile.iter().flat_map(|profile| &profile.config);
+        let is_changed = (self.stored).is_none_or(|stored| stored.config != provider.config);
+        if known.any(|key| key.name == AZURE_DOMAIN)
+            && is_changed
+            && !self.has_user_keys()
+            && self.state.has(Feature::AzureClouds)
+            && !self.unfolded_urls().is_empty()
+        {
+            // Only the URLs of the public cloud match the profile's template.
+            let domain = "azure.com".to_owned();
+            provider.config.insert(AZURE_DOMAIN.to_owned(), domain);
+        }
+    }
+
     /// Checks the new settings that the profile does not know. One that looks like a base URL is
     /// refused, because calls would silently go elsewhere. Any other only gets a warning, since
     /// programs can read it from their route. A connector for users' keys refuses all of them,
@@ -38,6 +63,7 @@ impl Planner<'_> {
                 value
                     .parse::<UpstreamUrl>()
                     .map_err(|problem| error::invalid_field(&entry("config", name), problem))?;
+                self.check_server_of_user_keys(provider, name, value)?;
                 continue;
             }
 
@@ -83,16 +109,123 @@ impl Planner<'_> {
                 return Err(error::invalid_field(&entry("config", name), &problem));
             }
 
-            // This type stands for any service, so it cannot know its settings.
-            if profile.id.as_str() == "generic-oauth2" {
-                continue;
-            }
+            let remedy = self.remedy(provider, refreshes, name, value);
             warnings.push(format!(
-                "{} {problem}, so Evermint does not use it",
+                "{} {problem}, so Evermint does not use it; {remedy}",
                 inert(name)
             ));
         }
         Ok(warnings)
+    }
+
+    /// What gives an unknown setting the effect that it probably should have.
+    fn remedy(
+        &self,
+        provider: &Provider,
+        refreshes: &[PlannedRefresh],
+        name: &str,
+        value: &str,
+    ) -> String {
+        let planned = refreshes
+            .iter()
+            .map(|new| (&new.id.key, new.plan.config.strategy));
+        let stored = self.credentials().filter_map(|credential| {
+            let strategy = credential.refresh.as_ref()?.config.strategy;
+            Some((&credential.id.key, strategy))
+        });
+
+        let policy = &self.ports.policy;
+        let owner = &provider.name;
+        for (key, strategy) in planned.chain(stored) {
+            let is_material = policy.takes(strategy, name);
+            let command = if provider.is_connector() {
+                match name {
+                    "scope" | "scopes" => suggest!("connector update {} --scope SCOPE", owner),
+                    _ => continue,
+                }
+            } else if is_material && policy.is_secret(strategy, name) {
+                suggest!(
+                    "provider refresh configure {} --credential-key {} --secret-material {}=@FILE",
+                    owner,
+                    key,
+                    name
+                )
+            } else if is_material {
+                suggest!(
+                    "provider refresh configure {} --credential-key {} --material {}",
+                    owner,
+                    key,
+                    format!("{name}={}", inert(value))
+                )
+            } else {
+                match name {
+                    "scope" | "scopes" => suggest!(
+                        "provider refresh configure {} --credential-key {} --scope {}",
+                        owner,
+                        key,
+                        inert(value)
+                    ),
+                    "revoke_url" => suggest!(
+                        "provider refresh configure {} --credential-key {} --revoke-url {}",
+                        owner,
+                        key,
+                        inert(value)
+                    ),
+                    _ => continue,
+                }
+            };
+            let command = command.in_workspace(&provider.workspace);
+            return format!("to use it for the token {key}, run {command}");
+        }
+
+        let command = if provider.is_connector() {
+            suggest!("connector update {} --remove-config {}", owner, inert(name))
+        } else {
+            suggest!("provider update {} --remove-config {}", owner, inert(name))
+        };
+        format!("{} removes it", command.in_workspace(&provider.workspace))
+    }
+
+    /// Refuses a new `server.KEY` with which the keys of a connector's users could reach no model.
+    /// The setting leads no calls anywhere, and the connector's routes cannot have a URL.
+    fn check_server_of_user_keys(
+        &self,
+        connector: &Provider,
+        name: &str,
+        url: &str,
+    ) -> Result<(), Error> {
+        let Some((key, profile)) = self.user_key().zip(self.profile) else {
+            return Ok(());
+        };
+        let stored = self.stored.and_then(|stored| stored.config.get(name));
+
+        // A connector that has keys refuses any change of their server, with its own remedy.
+        if stored.is_some_and(|stored| stored == url) || self.has_user_keys() {
+            return Ok(());
+        }
+
+        let mut settings = profile.inference.iter().flat_map(|api| &api.base_url_from);
+        let Some((base_url, address)) = settings.next().zip(Binding::below(url)) else {
+            return Ok(());
+        };
+        let upstream = profile.upstream(&connector.config, "model", Some(key));
+        let api = upstream.ok().and_then(|api| Binding::below(&api.base_url));
+        let endpoints = profile.bindings(&connector.config);
+        let mut known = endpoints.iter().chain(&api);
+        if known.any(|known| known.has_host_of(&address)) {
+            return Ok(());
+        }
+
+        let problem = format!(
+            "leads no calls to that server, so the users' keys would reach no host; give the URL as {base_url}"
+        );
+        Err(error::invalid_field(&entry("config", name), &problem))
+    }
+
+    /// Whether the change is about a connector in which users have stored keys.
+    fn has_user_keys(&self) -> bool {
+        let connector = self.stored.filter(|stored| stored.takes_user_keys());
+        connector.is_some_and(|stored| self.state.connections_of(stored.id, "").next().is_some())
     }
 
     /// Whether a setting names the server of a credential that the provider has or gets.

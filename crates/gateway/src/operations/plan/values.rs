@@ -103,6 +103,7 @@ impl Planner<'_> {
                 .any(|other| self.is_same_setting(name, other))
         });
         self.set(provider, given);
+        self.keep_azure_cloud(provider);
 
         // Settings that a changed profile has made invalid do not block other changes.
         if self
@@ -392,7 +393,15 @@ impl Planner<'_> {
         // Delete `server.KEY` together with its credential, because a later credential of the same
         // name may belong to another server.
         for name in removed.iter().map(server_setting) {
-            if stored.config.contains_key(&name) && !self.change.config.contains_key(&name) {
+            if let Some(url) = stored.config.get(&name)
+                && !self.change.config.contains_key(&name)
+            {
+                if !self.change.delete_config.contains(&name) {
+                    steps.changes.warnings.push(format!(
+                        "the setting {name}={url} is removed with its credential; if you add a key \
+                         of that server later, give the setting with it"
+                    ));
+                }
                 config.insert(name, None);
             }
         }

@@ -84,6 +84,7 @@ impl Operations {
                 changes.add("new_destinations", "", &added.join(", "));
             }
             changes.warnings.extend(moves.warnings);
+            changes.stopped_routes = moves.stopped_routes;
             changes.destinations = moves.destinations;
         }
 

@@ -471,6 +471,84 @@ async fn a_connector_for_azure_keys_needs_one_server() {
 }
 
 #[tokio::test]
+async fn the_keys_of_an_azure_endpoint_stay_in_its_cloud() {
+    let p = Product::start().await;
+    let config = json!({"endpoint": "https://acme.openai.azure.com"});
+    let body = json!({"name": "own", "type": "azure-openai", "config": config});
+    done(p.world.admin(Method::POST, "/v1/connectors", body).await);
+    let (path, key) = (
+        "/v1/connectors/own/connections/ann",
+        json!({"key": "live-key"}),
+    );
+    done(p.world.admin(Method::PUT, path, key).await);
+    let task = json!({"name": "task", "user": "ann", "providers": ["own"]});
+    done(p.world.admin(Method::POST, "/v1/sandboxes", task).await);
+
+    let same = json!({"config": config});
+    done(
+        p.world
+            .admin(Method::PATCH, "/v1/connectors/own", same)
+            .await,
+    );
+    let hosts = p.hosts_of_task("task").await;
+    let domains = ["cognitiveservices", "openai", "services.ai"];
+    assert_eq!(
+        hosts,
+        domains.map(|name| format!("acme.{name}.azure.com")).into()
+    );
+}
+
+#[tokio::test]
+async fn a_server_setting_that_no_call_would_reach_is_refused() {
+    let p = Product::start().await;
+    let (name, url) = ("server.OPENAI_API_KEY", "https://llm.corp.example/v1");
+    let create = async |config: Value| {
+        let body = json!({"name": "own", "type": "openai", "config": config});
+        p.world.admin(Method::POST, "/v1/connectors", body).await
+    };
+    let error = refused(create(json!({name: url})).await, 400, "invalid-argument");
+    assert!(
+        error
+            .to_string()
+            .contains("give the URL as OPENAI_BASE_URL"),
+        "{error}"
+    );
+    done(create(json!({name: url, "base_url": url})).await);
+}
+
+#[tokio::test]
+async fn nothing_that_a_backend_a_task_or_a_user_repeats_is_a_security_record() {
+    let p = Product::start().await;
+    let newest = || p.world.harness.cluster.committed().meta.audit_head.number;
+    let before = newest();
+
+    let attachment = json!({"attachment": {"provider": "llm", "deny_rules": ["* /**"]}});
+    let task = json!({"name": "task", "user": "bob", "providers": ["keys"], "ttl_ms": 3_600_000});
+    #[rustfmt::skip]
+    let calls = [
+        (Method::PUT, "/v1/connectors/keys/connections/bob", json!({"key": "live-first"})),
+        (Method::PUT, "/v1/connectors/keys/connections/bob", json!({"key": "live-second"})),
+        (Method::POST, "/v1/connectors/calendar/links", json!({"user": "bob"})),
+        (Method::POST, "/v1/sandboxes", task),
+        (Method::POST, "/v1/sandboxes/task:attach", json!({"provider": "llm"})),
+        (Method::POST, "/v1/sandboxes/task:setAttachment", attachment),
+        (Method::POST, "/v1/sandboxes/task/secret", json!({})),
+        (Method::POST, "/v1/sandboxes/task:detach", json!({"provider": "llm"})),
+        (Method::DELETE, "/v1/sandboxes/task", Value::Null),
+        (Method::DELETE, "/v1/connectors/keys/connections/bob", Value::Null),
+        (Method::DELETE, "/v1/connectors/calendar/connections/ann", Value::Null),
+    ];
+    for (method, path, body) in calls {
+        done(p.call(method.clone(), path, body).await);
+        assert_eq!(newest(), before, "{method} {path}");
+    }
+
+    done(p.world.connect("eve", "code-of-eve").await);
+    p.world.token("eve").await;
+    assert_eq!(newest(), before, "a login");
+}
+
+#[tokio::test]
 async fn a_backend_gets_the_same_error_for_a_mistyped_and_a_foreign_connector() {
     let p = Product::start().await;
     let message = async || {

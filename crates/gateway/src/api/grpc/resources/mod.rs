@@ -162,6 +162,7 @@ fn result(is_new: bool, changes: Diff) -> v1::ResourceResult {
         action: action.into(),
         changes: changes.fields,
         warnings: changes.warnings,
+        stopped_routes: changes.stopped_routes,
         destinations: changes.destinations,
         ..Default::default()
     }
@@ -345,6 +346,7 @@ impl Run<'_> {
             changes.add("pending_change", "(pending)", "");
         }
         changes.warnings.extend(planned.changes.warnings);
+        changes.stopped_routes = planned.changes.stopped_routes;
         changes.destinations = planned.changes.destinations;
         let single_use = planned
             .refreshes

@@ -206,6 +206,7 @@ impl Run<'_> {
                 let written = operations.set_route(self.call, self.workspace.clone(), new);
                 let stored = written.await?.result;
                 changes.warnings = stored.warnings;
+                changes.stopped_routes = stored.stopped_routes;
                 changes.destinations = stored.destinations;
             }
         }

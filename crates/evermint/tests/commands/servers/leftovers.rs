@@ -1,0 +1,147 @@
+//! Settings that were given for an earlier key, or that are stored in another form.
+
+use super::{CHAT, GATEWAY, Team, route_to_gateway, static_key};
+
+const AT_VENDOR: &str = ", config: {base_url: 'https://api.openai.com/v1'}";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_unchanged_base_url_at_the_vendor_does_not_get_the_new_key_of_a_gateway() {
+    // The key replaces a value of the same name, or a credential of another name.
+    for name in ["OPENAI_API_KEY", "OLD_KEY"] {
+        let team = Team::start().await;
+        team.create(&format!(
+            "--type openai --credential {name}=old --config base_url=https://api.openai.com/v1"
+        ));
+        let applied = team.apply(&(static_key(AT_VENDOR) + &route_to_gateway("corp")));
+        assert_eq!(applied.code, Some(0), "{applied:#?}");
+        assert_eq!(team.routes(), ["corp new llm.corp.example"]);
+        assert!(team.hosts_with("new").is_empty(), "{name}");
+
+        team.ok("provider update llm --credential OPENAI_API_KEY=newer");
+        team.ok("inference delete corp");
+        assert!(team.hosts_with("newer").is_empty(), "{name}");
+        team.0.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_azure_endpoint_keeps_its_key_in_its_cloud() {
+    let team = Team::start().await;
+    let file = |config: &str| {
+        format!(
+            "providers: [{{name: llm, type: azure-openai, config: {{{config}}}, \
+             credentials: {{AZURE_OPENAI_API_KEY: {{file: key}}}}}}]"
+        )
+    };
+    let endpoint = |name: &str| file(&format!("endpoint: 'https://{name}.openai.azure.com'"));
+    let hosts = |name: &str| {
+        let domains = ["cognitiveservices", "openai", "services.ai"];
+        domains
+            .map(|domain| format!("{name}.{domain}.azure.com"))
+            .into()
+    };
+
+    // A repeated file moves no stored key.
+    team.apply(&file("AZURE_OPENAI_RESOURCE: acme"));
+    team.ok("sandbox create box --provider llm");
+    assert!(team.apply(&endpoint("acme")).out.contains("1 unchanged"));
+    assert!(team.hosts_with("new").contains("acme.openai.azure.us"));
+
+    team.apply(&endpoint("other"));
+    assert_eq!(team.hosts_with("new"), hosts("other"));
+    for same in [endpoint("other"), file("AZURE_OPENAI_RESOURCE: other")] {
+        assert!(team.apply(&same).out.contains("1 unchanged"), "{same}");
+    }
+
+    team.ok("sandbox delete box");
+    team.ok("provider delete llm --yes");
+    team.apply(&endpoint("acme"));
+    team.ok("sandbox create box --provider llm");
+    assert_eq!(team.hosts_with("new"), hosts("acme"));
+    team.0.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn removing_a_credential_reports_the_server_that_is_forgotten_with_it() {
+    let team = Team::with_vendor().await;
+    team.ok(&format!(
+        "provider update llm --credential CORP_KEY=corp --config server.CORP_KEY={GATEWAY}"
+    ));
+    let removed = team.ok("provider update llm --remove-credential CORP_KEY");
+    let warning = format!("the setting server.CORP_KEY={GATEWAY} is removed with its credential");
+    assert!(removed.err.contains(&warning), "{removed:#?}");
+    team.0.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_run_warns_only_about_the_routes_that_stay_stopped() {
+    let team = Team::start().await;
+    let route = |name: &str, provider: &str, url: &str| {
+        format!("{{name: {name}, provider: {provider}, model: m, url: '{url}'}}")
+    };
+    let provider = |name: &str, key: &str| {
+        format!("{{name: {name}, type: openai, credentials: {{OPENAI_API_KEY: {{file: {key}}}}}}}")
+    };
+    team.0.write("old", "old");
+    let routes = ["main", "kept", "pruned"].map(|name| route(name, "llm", GATEWAY));
+    let (old, routes) = (provider("llm", "old"), routes.join(", "));
+    team.apply(&format!("providers: [{old}]\nroutes: [{routes}]"));
+    team.ok(&format!("{CHAT} --url {GATEWAY}"));
+
+    let providers = [provider("llm", "key"), provider("other", "old")].join(", ");
+    let main = route("main", "llm", "https://new.corp.example/v1");
+    let kept = route("kept", "other", GATEWAY);
+    let file = format!("providers: [{providers}]\nroutes: [{main}, {kept}]");
+    team.0.write("file.yaml", &file);
+    for (command, expected) in [
+        ("diff", &["inference.local", "pruned"][..]),
+        ("diff --prune", &["inference.local"]),
+        ("apply --prune", &["inference.local"]),
+    ] {
+        let ran = team.run(&format!("{command} -f file.yaml"));
+        let stopped = ran.err.lines().filter_map(|line| {
+            let (start, _) = line.split_once(" stops working")?;
+            start.rsplit(' ').next()
+        });
+        assert_eq!(Vec::from_iter(stopped), expected, "{command}: {ran:#?}");
+    }
+    team.0.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_route_is_not_said_to_stop_if_the_same_file_gives_it_what_the_provider_loses() {
+    let team = Team::start().await;
+    let file = |config: &str, route: &str| {
+        format!(
+            "providers: [{{name: llm, type: generic, credentials: {{KEY: {{file: key}}}}{config}}}]\n\
+             routes: [{{provider: llm, model: m{route}}}]"
+        )
+    };
+    team.apply(&file(&format!(", config: {{base_url: '{GATEWAY}'}}"), ""));
+    team.ok("sandbox create box --provider llm");
+
+    let applied = team.apply(&file("", &format!(", url: '{GATEWAY}'")));
+    assert!(applied.out.contains("2 updated"), "{applied:#?}");
+    assert!(!applied.err.contains("stops working"), "{applied:#?}");
+    assert_eq!(team.routes(), ["inference.local new llm.corp.example"]);
+    team.0.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_diff_shows_where_the_keys_of_a_connector_move() {
+    let team = Team::start().await;
+    team.apply("connectors: [{name: own, type: openai}]");
+    let file =
+        format!("connectors: [{{name: own, type: openai, config: {{base_url: '{GATEWAY}'}}}}]");
+    team.0.write("file.yaml", &file);
+
+    let shown = team.run("diff -f file.yaml");
+    let line = shown.out.lines().find(|line| line.contains("moves from"));
+    assert!(
+        line.is_some_and(
+            |line| line.contains("api.openai.com") && line.contains("to llm.corp.example")
+        ),
+        "{shown:#?}"
+    );
+    team.0.stop().await;
+}

@@ -1,0 +1,121 @@
+//! Secrets of servers that customers run themselves, and that issue their own tokens.
+
+use std::sync::{Arc, Mutex};
+
+use super::Team;
+use crate::registration::Cloud;
+use crate::test_env::TestEnv;
+
+/// A team whose requests to each of `endpoints` go to a mock, and what that mock has received.
+async fn with_issuers(
+    endpoints: &[&str],
+    response: &'static str,
+) -> (Team, Arc<Mutex<Vec<String>>>) {
+    let requests = Arc::<Mutex<Vec<String>>>::default();
+    let received = Arc::clone(&requests);
+    let cloud = Cloud::start(move |request| {
+        received.lock().unwrap().push(request.to_owned());
+        ("200 OK", "application/json", response.to_owned())
+    });
+    let env = TestEnv::start_without_auth(|_, settings| {
+        for endpoint in endpoints {
+            let host = endpoint.split('/').nth(2).unwrap();
+            settings.issuers_allow_endpoints.push(host.parse().unwrap());
+            let moved = format!("{endpoint}=http://{cloud}/token").parse();
+            settings.issuers_endpoint_overrides.push(moved.unwrap());
+        }
+    });
+    (Team(env.await), requests)
+}
+
+const IAM: &str = "https://iam.cloud.ibm.com/identity/token";
+const TOKEN: &str = r#"{"access_token": "minted", "expires_in": 3600, "token_type": "Bearer"}"#;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_vendors_issuer_gets_no_secret_of_a_provider_with_its_own_server() {
+    let issuers = [
+        IAM,
+        "https://api.github.com/app/installations/2/access_tokens",
+        "https://github.com/login/oauth/access_token",
+        "https://gitlab.com/oauth/token",
+        "https://bitbucket.org/site/oauth2/access_token",
+        "https://auth.atlassian.com/oauth/token",
+    ];
+    let (team, requests) = with_issuers(&issuers, TOKEN).await;
+    let account = team.0.issuer().service_account("app@example.test").unwrap();
+    team.0.write("app.pem", account.private_key_pem.expose());
+
+    let grant = "--credential-key T --config client_id=a --credential client_secret=b \
+                 --credential refresh_token=c --config server.T=https://corp.example";
+    let app = "--config app_id=1 --config installation_id=2 --credential private_key=@app.pem";
+    let create = "provider create p --type";
+    for line in [
+        format!(
+            "WATSONX_APIKEY=k WATSONX_URL=https://corp.example {create} watsonx --from-existing"
+        ),
+        format!("WATSONX_APIKEY=k WML_URL=http://corp.example {create} watsonx --from-existing"),
+        format!("{create} watsonx --credential api_key=k --config base_url=https://corp.example"),
+        format!("{create} github-app {app} --config GITHUB_HOST=corp.example"),
+        format!("{create} github-user {grant}"),
+        format!("{create} gitlab {grant}"),
+        format!("{create} bitbucket {grant}"),
+        format!("{create} atlassian {grant}"),
+    ] {
+        let ran = team.run(&line);
+        assert!(
+            ran.code != Some(0)
+                && ran.err.contains("the provider's server is corp.example")
+                && ran.err.contains("--token-url https://"),
+            "{line}: {ran:#?}"
+        );
+    }
+    assert_eq!(*requests.lock().unwrap(), [""; 0]);
+    team.0.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_proxy_for_the_vendor_is_confirmed_once() {
+    let (team, requests) = with_issuers(&[IAM], TOKEN).await;
+    team.ok(&format!(
+        "WATSONX_APIKEY=first WATSONX_URL=https://proxy.example \
+         provider create p --type watsonx --from-existing --token-url {IAM}"
+    ));
+    team.ok("provider update p --credential api_key=second");
+    assert!(team.ok("export").out.contains(IAM));
+
+    let moved = team
+        .run("provider update p --credential api_key=third --config base_url=https://cpd.example");
+    assert!(moved.err.contains("watsonx on premises"), "{moved:#?}");
+    let requests = requests.lock().unwrap().concat();
+    assert!(requests.contains("second") && !requests.contains("third"));
+    team.0.stop().await;
+}
+
+/// The request and the response are those of `icp_auth.py` in ibm-watsonx-ai 1.9.2.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_recipe_for_watsonx_on_premises_mints_at_that_server() {
+    let endpoint = "https://cpd.corp.example/icp4d-api/v1/authorize";
+    let (team, requests) = with_issuers(&[endpoint], r#"{"token": "of-cpd"}"#).await;
+    team.0.write("key.txt", "own-key");
+
+    let guide = include_str!("../../../../../docs/guides/clouds.md");
+    let (_, section) = guide.split_once("### watsonx on premises").unwrap();
+    let script = section.split("```").nth(1).unwrap().replace("\\\n", " ");
+    for line in script
+        .lines()
+        .filter_map(|line| line.strip_prefix("evermint provider"))
+    {
+        team.ok(&format!("provider {line}"));
+    }
+    team.ok("sandbox create box --provider my-watsonx");
+
+    assert_eq!(
+        team.hosts_with("of-cpd"),
+        ["cpd.corp.example".to_owned()].into()
+    );
+    let request = requests.lock().unwrap().pop().unwrap();
+    for field in [r#""username":"USER""#, r#""api_key":"own-key""#] {
+        assert!(request.contains(field), "{request}");
+    }
+    team.0.stop().await;
+}
