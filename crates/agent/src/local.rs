@@ -11,7 +11,9 @@ use crate::callers::Served;
 use crate::config::{Cloud, Metadata};
 use crate::error_response::{ErrorResponse, text, typed};
 use crate::metadata::request::MetadataRequest;
-use crate::metadata::{aws, azure, google, placeholders, provider_for};
+use crate::metadata::{
+    aws, azure, google, placeholders, provider_for, warn_of_further_live_tokens,
+};
 use crate::state::Common;
 use crate::upstream::body::Body;
 use crate::upstream::first_token::{self, is_expected};
@@ -108,6 +110,11 @@ impl LocalEndpoints {
             };
             first_token::wait(&state.client, state.limits.rotation, None, lacks_token).await;
         }
+        // `agent run` has warned at its start, but not of a provider that was attached since then.
+        if cloud == Cloud::Azure {
+            warn_of_further_live_tokens(state, metadata);
+        }
+
         let snapshot = state.client.snapshot();
         let provider = provider_for(&snapshot, metadata, &request, &state.target);
         let login = provider.as_ref().ok().and_then(|p| p.login_required());

@@ -493,7 +493,10 @@ fn a_placeholder_has_the_shape_of_its_token_and_resolves_like_the_plain_form() {
         assert!(matches!(sent, Err(ResolveError::WrongEndpoint { .. })));
         if start == "eyJ" {
             let parts: Vec<_> = placeholder.split('.').collect();
-            assert!(parts.len() == 3 && parts[2].len() % 4 == 0, "{placeholder}");
+            assert!(
+                parts.len() == 3 && parts[2].len().is_multiple_of(4),
+                "{placeholder}"
+            );
 
             // A running program may have the placeholder of a release that has padded less.
             for padding in ["", "x"] {
