@@ -412,7 +412,19 @@ def complete_file_is_accepted(difference):
     return not difference.reach and difference.script[-1].words[0] in ("diff", "apply") and is_omission and "error" not in new.stderr
 
 
+def old_vendor_url_gets_no_new_key(difference):
+    """A new key that a file routes to a gateway also went to the vendor, because an unchanged base_url named it."""
+    reach, step = difference.reach, difference.script[-1]
+    if not (reach and difference.is_lost and reach.way == PLACEHOLDER and VENDORS.search(reach.host)):
+        return False
+    is_new = all(old.secret != reach.secret for old in difference.new.before)
+    has_vendor_url = re.search(r'"base_url": "https://api\.(openai|anthropic)\.com', str(step))
+    hosts = routed_hosts(difference.new.after, key_of(reach))
+    return is_new and bool(has_vendor_url) and bool(hosts) and not any(VENDORS.search(host) for host in hosts)
+
+
 INTENDED = {
+    (0, 1, 10): [old_vendor_url_gets_no_new_key],
     (0, 1, 9): [
         new_value_goes_to_its_named_hosts,
         new_value_leaves_a_repeated_api_host,
