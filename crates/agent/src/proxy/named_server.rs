@@ -41,7 +41,7 @@ pub(super) fn check<B>(
     let variable = server.variable;
     let remedy = match state.program.get() {
         Some(program) if program.is_isolated => format!("pass {variable} with --env"),
-        Some(_) => format!("export {variable} before `evermint agent run`"),
+        Some(_) => format!("export {variable} before you start the agent"),
         None => format!(
             "attach it as a provider, or list {} in --allow-host",
             endpoint.host
