@@ -14,6 +14,7 @@ from collections.abc import Iterable
 from pathlib import Path
 
 import facts
+import records
 from answers import answers
 from harness import HERE, ROOT, program_under_test, run, target_dir
 
@@ -31,7 +32,7 @@ def record(args: argparse.Namespace) -> None:
     found = observe(args) | set(facts.names(args.program, args.source / "docs"))
     # A field with a type implies the field.
     found -= {fact.rsplit(" ", 1)[0] for fact in found if re.search(r" \$\S* \w+$", fact)}
-    (RECORDS / f"{args.record}.txt").write_text("".join(f"{fact}\n" for fact in sorted(found)))
+    records.write_newest(RECORDS, args.record, found)
     # The example file without its comments, and with the settings that it shows only in comments.
     example = (args.source / "deploy" / "evermint.toml").read_text()
     lines = re.findall(r"^(?:# )?(\[[a-z]+\]|[a-z_]+ = .+)$", example, flags=re.MULTILINE)
@@ -42,9 +43,10 @@ def record(args: argparse.Namespace) -> None:
 def missing_facts(args: argparse.Namespace) -> Iterable[str]:
     found = observe(args)
     code = args.program.read_bytes()
+    releases = records.read_all(RECORDS)
     # A command that has become a hidden alias still has its help.
-    for path in RECORDS.glob("*.txt"):
-        for line in re.findall(r"^argument (evermint .*): 1$", path.read_text(), re.MULTILINE):
+    for recorded in releases.values():
+        for line in re.findall(r"^argument (evermint .*): 1$", "\n".join(sorted(recorded)), re.MULTILINE):
             if f"command {line}" not in found and facts.accepts(args.program, line):
                 found.update(facts.commands(args.program, *line.split()[1:]))
 
@@ -63,14 +65,13 @@ def missing_facts(args: argparse.Namespace) -> Iterable[str]:
         # The program derives most variables from the names of its settings, so only its help has them in one piece.
         return kind == "name" and (rest in variables or rest.encode() in code)
 
-    for path in sorted(RECORDS.glob("*.txt")):
-        recorded = path.read_text().splitlines()
-        yield from (f"{path.stem}: missing or changed: {fact}" for fact in recorded if not holds(fact))
+    for commit, recorded in releases.items():
+        yield from (f"{commit}: missing or changed: {fact}" for fact in sorted(recorded) if not holds(fact))
         # The one kind of addition that breaks a program.
         for fact in sorted(found.difference(recorded)):
             kind, rest = fact.split(" ", 1)
             if kind == "required" and f"command {rest.split(':')[0]}" in recorded:
-                yield f"{path.stem}: newly {fact}"
+                yield f"{commit}: newly {fact}"
 
 
 def refused_settings(program: Path) -> Iterable[str]:
