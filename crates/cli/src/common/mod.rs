@@ -83,12 +83,26 @@ pub async fn all_pages<M: Method, T>(
     page: impl Fn(M::Response) -> (Vec<T>, String),
 ) -> Result<Vec<T>> {
     let mut entries = Vec::new();
+    for_each_page(client, request, |response| {
+        let (found, next) = page(response);
+        entries.extend(found);
+        Ok(next)
+    })
+    .await?;
+    Ok(entries)
+}
+
+/// Gives each page of a list to `take_page`, which returns the token of the next one.
+pub async fn for_each_page<M: Method>(
+    client: &ClientContext,
+    request: impl Fn(String) -> M,
+    mut take_page: impl FnMut(M::Response) -> Result<String>,
+) -> Result<()> {
     let mut token = String::new();
     loop {
-        let (found, next) = page(client.gateways.read(request(token.clone())).await?);
-        entries.extend(found);
+        let next = take_page(client.gateways.read(request(token.clone())).await?)?;
         if next.is_empty() {
-            return Ok(entries);
+            return Ok(());
         }
         if next == token {
             bail!("the gateway repeats a page of the list");

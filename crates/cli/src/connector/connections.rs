@@ -12,16 +12,20 @@ use evermint_proto::v1;
 use evermint_proto::v1::rotate_credential_response::Outcome;
 
 use crate::common::context::ClientContext;
+use crate::common::out::parts::ListInParts;
 use crate::common::release::require_level;
 use crate::common::value::{KeyValue, user_id};
 use crate::common::view::{Deletion, Deletions};
-use crate::common::{GetArgs, PAGE, all_pages};
+use crate::common::{GetArgs, PAGE, for_each_page};
 use crate::provider::consent::ConsentArgs;
 use crate::refresh::mint_outcome::MintOutcome;
 use crate::refresh::revocation::{ended, exit_code, find_for_earlier_deletion};
 
 /// How long the gateway waits for a mint. It is shorter than the default of --deadline.
 const MINT_WAIT: Time = Time::secs(20);
+
+/// A list is printed whenever it has this many connections.
+const PART_LEN: usize = 10_000;
 
 /// One user of a connector.
 #[derive(Args, Debug)]
@@ -80,16 +84,21 @@ pub(super) async fn list(args: ListArgs, client: &ClientContext) -> Result<()> {
         user_prefix: args.user_prefix.clone().unwrap_or_default(),
         problems: args.problems,
     };
-    let server_time = std::cell::Cell::new(0);
-    let connections = all_pages(client, request, |page| {
-        server_time.set(page.server_time_ms);
-        (page.connections, page.next_page_token)
-    });
-    client.out.show(&v1::ListConnectionsResponse {
-        connections: connections.await?,
-        next_page_token: String::new(),
-        server_time_ms: server_time.get(),
+
+    let mut list = ListInParts::new(client.out);
+    let mut part = v1::ListConnectionsResponse::default();
+    for_each_page(client, request, |page| {
+        // With --problems, a page can be empty, so a full part waits until another one is certain.
+        if part.connections.len() >= PART_LEN && !page.connections.is_empty() {
+            list.show_part(&part)?;
+            part.connections.clear();
+        }
+        part.connections.extend(page.connections);
+        part.server_time_ms = page.server_time_ms;
+        Ok(page.next_page_token)
     })
+    .await?;
+    list.finish(&part)
 }
 
 pub(super) async fn rotate(args: UserArgs, client: &ClientContext) -> Result<ExitCode> {

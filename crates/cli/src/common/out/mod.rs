@@ -1,6 +1,7 @@
 //! Output of commands: text for people, or JSON or YAML for programs.
 
 mod former;
+pub(crate) mod parts;
 
 use anyhow::Result;
 use clap::ValueEnum;
