@@ -133,7 +133,7 @@ fn change(stored: &mut StoredState, content: &mut Content) -> State {
         endpoint: None,
     };
     let mut keys = run(&mut state, Command::MintOnDemand(demand));
-    keys.extend(run(&mut state, Command::DeleteConnection(deletion.into())));
+    keys.extend(run(&mut state, Command::DeleteConnection(deletion)));
 
     let rows = layout::changed_rows(&stored.state, &state, &keys);
     content.update(&stored.state, &state, rows.iter());
