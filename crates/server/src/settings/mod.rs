@@ -334,7 +334,8 @@ settings! {
     #[arg(long, value_name = "TIME", help_heading = "Raft")]
     value raft_stable_after: Time = Time::secs(10);
 
-    /// Maximum size of the log in KiB. When it is larger, a snapshot replaces its older half.
+    /// Maximum size of the log in KiB. When it is larger, a snapshot replaces its older half. It
+    /// may always have 256 bytes per credential.
     #[arg(long, value_name = "KIB", help_heading = "Store")]
     value store_log_kib: u64 = 65_536;
 
