@@ -37,6 +37,9 @@ const PACK: u8 = b'u';
 /// about one chunk. This is part of the stored format.
 const GROUP_LEN: u64 = 16;
 
+/// Writing a changed row costs about as much as writing this many records in packs or groups.
+const RECORDS_PER_ROW_COST: usize = 8;
+
 /// Identifies a row. A group is named by its first audit number or position.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum TableRow {
@@ -129,6 +132,18 @@ pub(super) fn rows(state: &State) -> impl Iterator<Item = TableRow> {
         .keys()
         .filter_map(|key| TableRow::for_key(state, &key))
         .filter(move |row| matches!(row, TableRow::Single(_)) || groups.insert(row.key()))
+}
+
+/// Whether writing `state` into an empty table costs less than writing that many changed rows.
+pub(super) fn is_cheaper_from_scratch(state: &State, changed_rows: usize) -> bool {
+    let packed = state.providers.len() + state.credentials.len();
+    let shared = packed + state.audit.len() + state.answers.len();
+    let Some(rows_left) = changed_rows.checked_sub(shared / RECORDS_PER_ROW_COST) else {
+        return false;
+    };
+
+    // Each other record, such as a sandbox, has its own row.
+    state.has(Feature::PackedRecords) && state.keys().count() <= shared + rows_left
 }
 
 /// The changes that write `state` into an empty table.

@@ -51,8 +51,8 @@ const DIGEST_EVERY: u64 = 64;
 const WRITE_INTERVAL_EACH: Duration = Duration::from_millis(3);
 const WRITE_INTERVAL_MAX: Duration = Duration::from_secs(30);
 
-/// This many changed rows are written without waiting for the interval.
-const UNWRITTEN_ROWS_MAX: usize = 32_768;
+/// Fewer changed rows than this are never a reason to replace the store.
+const REPLACING_ROWS_MIN: usize = 4_096;
 
 /// How much a store may exceed the size that its content explains, before it is replaced.
 const SPARE_BYTES: u64 = 16 * 1024 * 1024;
@@ -228,7 +228,7 @@ impl Writer {
 
             let pending = match timeout(IDLE_POLL, queue.recv()).await {
                 Ok(Some(pending)) => Some(pending),
-                Ok(None) => return self.attempt(Self::write),
+                Ok(None) => return self.catch_up(),
                 Err(_) => None,
             };
             if let Some(pending) = pending {
@@ -242,7 +242,7 @@ impl Writer {
             }
 
             if self.is_write_due() {
-                self.attempt(Self::write);
+                self.catch_up();
                 self.close_if_bloated();
             }
         }
@@ -288,6 +288,20 @@ impl Writer {
 
         if self.stored.is_some() {
             self.unwritten.extend(rows);
+        }
+    }
+
+    /// Gives the store the newest state. After an import or a key rotation, it is cheaper to write all
+    /// records in packs than the changed ones in rows.
+    fn catch_up(&mut self) {
+        self.written_at = Some(Instant::now());
+
+        let changed = self.unwritten.len();
+        if changed >= REPLACING_ROWS_MIN && layout::is_cheaper_from_scratch(&self.state, changed) {
+            self.close();
+            self.attempt(Self::rebuild);
+        } else {
+            self.attempt(Self::write);
         }
     }
 
@@ -360,7 +374,7 @@ impl Writer {
         let interval = (WRITE_INTERVAL_EACH * credentials).clamp(COLLECT_TIME, WRITE_INTERVAL_MAX);
         let has_waited = self.written_at.is_none_or(|at| at.elapsed() >= interval);
 
-        self.unwritten.len() >= UNWRITTEN_ROWS_MAX || (has_waited && !self.unwritten.is_empty())
+        has_waited && !self.unwritten.is_empty()
     }
 
     /// Writes the changed rows, and syncs the store.
@@ -377,7 +391,6 @@ impl Writer {
         };
         stored.store.set_sound(false);
 
-        self.written_at = Some(Instant::now());
         let changes = rows.iter().map(|row| row.change(&self.state));
         write_rows(
             &stored.store,

@@ -209,3 +209,17 @@ fn a_snapshot_has_packs_only_from_level_11_on_and_begins_with_the_level() {
         assert!(assembly.finish(*trailer).unwrap().0 == state);
     }
 }
+
+#[test]
+fn a_store_is_replaced_only_if_much_has_changed_and_it_can_have_packs() {
+    let state = state_with_users(LEVEL_11);
+    let users = state.credentials.len();
+    let shards = state.shards.len();
+
+    assert!(layout::is_cheaper_from_scratch(&state, users + shards));
+    assert!(!layout::is_cheaper_from_scratch(&state, users / 5));
+    assert!(!layout::is_cheaper_from_scratch(
+        &state_with_users(LEVEL_10),
+        100 * users
+    ));
+}
