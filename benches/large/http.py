@@ -1,0 +1,39 @@
+"""Just enough HTTP/1.1. A full client would take more CPU time than the replicas that it measures."""
+
+import asyncio
+import json
+import re
+from contextlib import closing
+from typing import Any
+
+
+async def read_message(reader: asyncio.StreamReader) -> tuple[bytes, bytes]:
+    """Returns the head and the body of a request or a response."""
+    head = await reader.readuntil(b"\r\n\r\n")
+    length = re.search(rb"(?i)content-length: *(\d+)", head)
+    return head, await reader.readexactly(int(length[1]) if length else 0)
+
+
+def status_of(head: bytes) -> int:
+    return int(head.split(maxsplit=2)[1])
+
+
+async def request(port: int, path: str, body: object = None) -> bytes:
+    """Sends one request on a new connection. Raises `OSError` unless it succeeds."""
+    text = json.dumps(body) if body else ""
+    reader, writer = await asyncio.open_connection("127.0.0.1", port)
+    with closing(writer):
+        headers = f"host: 127.0.0.1:{port}\r\ncontent-type: application/json\r\ncontent-length: {len(text)}"
+        writer.write(f"{'POST' if body else 'GET'} {path} HTTP/1.1\r\n{headers}\r\n\r\n{text}".encode())
+        try:
+            head, response = await read_message(reader)
+        except asyncio.IncompleteReadError as error:
+            raise OSError(f"{path}: the connection was closed") from error
+
+    if status_of(head) != 200:
+        raise OSError(f"{path}: {status_of(head)} {response[:300]!r}")
+    return response
+
+
+async def request_json(port: int, path: str, body: object = None) -> Any:
+    return json.loads(await request(port, path, body))
