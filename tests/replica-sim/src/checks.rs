@@ -511,7 +511,7 @@ impl World {
                     .iter()
                     .all(|refresh| refresh.failures == 0)
                 && credential.open_ticket().is_none();
-            if !is_fresh && !is_lost && !credential.is_unused() {
+            if !is_fresh && !is_lost && !credential.is_unused() && !credential.is_template() {
                 return Err(format!(
                     "{} of grant {} is not minted",
                     id.key, id.provider.0

@@ -7,7 +7,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use evermint_core::audit::Origin;
 use evermint_core::command::{Answer, Command, CommitMint};
-use evermint_core::id::CredentialId;
+use evermint_core::id::{CredentialId, ReplicaId};
 use evermint_core::mint::FailureClass;
 use evermint_core::port::{ProposeError, Proposer, StateView as _};
 use evermint_failpoint::Defect;
@@ -34,6 +34,8 @@ pub enum Mutant {
     RepeatedTokenIsRenewed,
     /// The refresh token in the response to a narrowed mint is dropped.
     LentRotationIsLost,
+    /// A connector's change ends with the leader under which it has begun.
+    BatchesEndWithLeader,
 }
 
 impl Mutant {
@@ -56,6 +58,7 @@ impl Mutant {
         (Self::LateResponsesAreRefused, 25),
         (Self::RepeatedTokenIsRenewed, 0),
         (Self::LentRotationIsLost, 0),
+        (Self::BatchesEndWithLeader, 18),
     ];
 
     pub fn named(name: &str) -> Self {
@@ -92,6 +95,7 @@ impl Mutant {
             Self::RepeatedTokenIsRenewed => &["G7"],
             Self::LentRotationIsLost => &["G5"],
             Self::RefusalsAreFinal => &["liveness"],
+            Self::BatchesEndWithLeader => &["batches"],
             Self::Replica(defect) => panic!("{defect:?} is for the chaos tests"),
         }
     }
@@ -173,6 +177,11 @@ impl Proposer for ActorProposer {
                 fail.failure.class = FailureClass::Throttled;
             }
             (Command::PassCredential(_), Some(Mutant::WaitingNeverMoves)) => return Err(disabled()),
+            (Command::RescheduleConnections(_), Some(Mutant::BatchesEndWithLeader))
+                if self.node.status_without_disk().leader != Some(ReplicaId(1)) =>
+            {
+                return Err(disabled());
+            }
             (Command::GrantTicket(grant), Some(Mutant::RefusalsAreFinal))
                 if self.is_refused(&grant.credential) =>
             {

@@ -49,9 +49,12 @@ pub async fn start_task(node: Node) {
 }
 
 /// Whether a credential always has half a lifetime in which to replace its token. A task's token is
-/// needed immediately, and a repeated one has less time left.
+/// needed immediately, a repeated one has less time left, and a user's is minted on demand.
 pub fn is_refreshed_ahead(credential: &Credential) -> bool {
-    !credential.is_unused() && scope(credential).is_none_or(|scope| scope == STEADY_SCOPE)
+    let is_of_connector = credential.is_template() || credential.is_connection();
+    !is_of_connector
+        && !credential.is_unused()
+        && scope(credential).is_none_or(|scope| scope == STEADY_SCOPE)
 }
 
 /// The credential and its parent, whose trouble also keeps a narrowed token from being minted.

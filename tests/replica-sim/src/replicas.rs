@@ -23,6 +23,7 @@ mod network;
 mod process;
 mod scenarios;
 mod system;
+mod users;
 mod workload;
 mod world;
 

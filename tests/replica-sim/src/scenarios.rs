@@ -4,7 +4,9 @@
 //! rarely leaves the cluster healthy enough for the checks of failover and progress. Some seeds
 //! therefore concentrate on one family of faults.
 
+use evermint_core::connector::BATCH_MAX;
 use evermint_core::port::StateView as _;
+use evermint_replica::Node;
 use rand::Rng as _;
 use rand::seq::{IndexedRandom as _, SliceRandom as _};
 
@@ -14,9 +16,10 @@ use crate::faults::Fault;
 use crate::host::{TICK_MS, note, now};
 use crate::issuer::Request;
 use crate::network::Cut;
-use crate::process::TICKET_TTL_MS;
+use crate::process::{Process, TICKET_TTL_MS};
+use crate::users;
 use crate::workload::{GRACE_MS, GRANT_WITH_GRACE};
-use crate::world::{FAULTS_END_MS, World};
+use crate::world::{FAULTS_END_MS, Machine, World};
 
 /// By this time, all replicas have joined and vote.
 const GROWN_AT_MS: u64 = 12_000;
@@ -25,6 +28,9 @@ const GROWN_AT_MS: u64 = 12_000;
 /// No retry starts in the last fifth of that period. On the slowest network, the two tickets and
 /// the expiry between them take another two seconds.
 const MAJORITY_NEEDED_AFTER_MS: u64 = GRACE_MS / 5 * 4 - 2_000;
+
+/// The number of users who wait in an outage. Each of three replicas owns more than 100.
+const BACKLOG: usize = 420;
 
 /// The family of faults on which a seed concentrates.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -38,6 +44,8 @@ pub enum Scenario {
     DiskErrorInMint,
     LateReturn,
     CopiedAddress,
+    OutageWithBacklog,
+    CrashInBatchedChange,
     Mixed,
 }
 
@@ -53,6 +61,9 @@ impl Scenario {
             17 => Self::DiskErrorInMint,
             25 => Self::LateReturn,
             27 => Self::RestoredMajority,
+            // These two take much longer, because each check reads all users.
+            10 if seed % 128 < 32 => Self::OutageWithBacklog,
+            18 if seed % 128 < 32 => Self::CrashInBatchedChange,
             _ => Self::Mixed,
         }
     }
@@ -71,8 +82,81 @@ impl World {
             Scenario::DiskErrorInMint => self.suffer_disk_error_in_mint(),
             Scenario::LateReturn => self.suffer_late_return(),
             Scenario::CopiedAddress => self.suffer_copied_address(),
+            Scenario::OutageWithBacklog => self.suffer_outage_with_backlog(),
+            Scenario::CrashInBatchedChange => self.suffer_crash_in_batched_change(),
             Scenario::Mixed => self.suffer_random_faults(),
         }
+    }
+
+    /// More users than there are scouts wait for an issuer that no replica reaches. One replica still
+    /// cannot reach it afterwards, so the others have to mint its users.
+    fn suffer_outage_with_backlog(&mut self) {
+        self.import_users(BACKLOG);
+        let machines = self.machines_in_use();
+        let still_blocked = *machines.choose(&mut self.rng).unwrap();
+        let returns_at = now() + self.rng.random_range(4_000..8_000);
+
+        note(format!(
+            "the users' issuer is down until {returns_at}, and for m{still_blocked} after that"
+        ));
+        for &index in &machines {
+            let until = if index == still_blocked {
+                FAULTS_END_MS
+            } else {
+                returns_at
+            };
+            let blocked = &mut self.deployment.issuers.lock().blocked;
+            blocked.insert((index, users::ISSUER), until);
+        }
+        self.process_of(still_blocked).call(users::read_all);
+        self.run_until(FAULTS_END_MS);
+
+        let waiting = users::count_unminted(&self.checks.newest());
+        if waiting > 0 {
+            violated("failover", format!("{waiting} users have no token"));
+        }
+    }
+
+    /// The leader is killed after the first batch of a connector's change, and stays away.
+    fn suffer_crash_in_batched_change(&mut self) {
+        self.import_users(3 * BATCH_MAX + 1);
+        let leader = self.leading_machine().unwrap();
+        self.process_of(leader).call(users::shorten_keep_alive);
+        let has_begun = |world: &Self| !world.checks.newest().meta.reschedules.is_empty();
+        if self.run_during_faults_until(has_begun).is_none() {
+            violated("batches", "the change was not split");
+        }
+
+        note(format!("the leader on m{leader} is killed in the change"));
+        self.stop(leader, Crash::Kill);
+        self.machines[leader].starts_at = Some(FAULTS_END_MS);
+        self.checks.disturb_until(FAULTS_END_MS);
+        self.run_until(FAULTS_END_MS);
+
+        let state = self.checks.newest();
+        let unchanged = users::count_unchanged(&state);
+        if unchanged > 0 || !state.meta.reschedules.is_empty() {
+            violated(
+                "batches",
+                format!("the change has not reached {unchanged} users"),
+            );
+        }
+    }
+
+    fn import_users(&mut self, count: usize) {
+        self.run_until(GROWN_AT_MS);
+        let kek = self.deployment.kek.clone();
+        self.process_of(0)
+            .call(|node| users::set_up(node, kek, count));
+
+        let has_all = |node: &Node| node.state().connection_credentials().count() == count;
+        let is_done = |world: &Self| world.machines.iter().filter_map(Machine::node).all(has_all);
+        self.run_during_faults_until(is_done)
+            .expect("the import ends");
+    }
+
+    fn process_of(&self, machine: usize) -> &Process {
+        self.machines[machine].process.as_ref().unwrap()
     }
 
     /// A replica restarts with the peer address of another one, until its operator corrects the

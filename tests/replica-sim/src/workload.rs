@@ -110,7 +110,7 @@ pub async fn set_up(node: Node, kek: Kek) {
 
 /// Does what a gateway does when every credential is read: it brings retries forward.
 pub async fn demand_tokens(node: Node) {
-    for credential in node.state().credentials.values() {
+    for credential in node.state().credentials_of_named_providers() {
         if credential.is_wanted_at(&node.state(), node.now()) {
             let demand = MintOnDemand {
                 credential: credential.id.clone(),
@@ -169,7 +169,7 @@ fn response_arrives() -> bool {
     !host::running().unwrap().has_crashed()
 }
 
-fn provider(id: ProviderId) -> CreateProvider {
+pub fn provider(id: ProviderId) -> CreateProvider {
     CreateProvider {
         id,
         workspace: Workspace::default_workspace(),

@@ -1,0 +1,139 @@
+//! A connector with many users, for the scenarios that need a backlog or several batches.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use evermint_core::command::{
+    Command, CreateConnector, ImportConnections, ImportedGrant, MintOnDemand, NewRefresh,
+    UpdateConnector,
+};
+use evermint_core::connector::{BATCH_MAX, Connector};
+use evermint_core::credential::RefreshConfig;
+use evermint_core::id::{CredentialId, ProviderId};
+use evermint_core::port::{Proposer as _, StateView as _};
+use evermint_core::secret::Secret;
+use evermint_core::spent::REFRESH_TOKEN;
+use evermint_core::state::State;
+use evermint_core::strategy::Strategy;
+use evermint_replica::Node;
+use evermint_seal::{Context, Kek, Keyring};
+use futures::future::join_all;
+use tokio::time::sleep;
+
+use crate::workload::{key, provider};
+
+pub const ISSUER: &str = "https://users.example/token";
+
+/// Its id is above those of the clients' writes, and those of its users follow.
+pub const CONNECTOR: ProviderId = ProviderId(1_000_000);
+
+const KEEP_ALIVE_MS: u64 = 7 * SHORTER_KEEP_ALIVE_MS;
+const SHORTER_KEEP_ALIVE_MS: u64 = 86_400_000;
+
+fn settings(keep_alive_ms: u64) -> Connector {
+    Connector {
+        return_to: Vec::new(),
+        connect_url: String::new(),
+        app_name: String::new(),
+        keep_alive_ms,
+        user_key: None,
+    }
+}
+
+async fn perform(node: &Node, command: Command) {
+    node.propose(command).await.unwrap().outcome.unwrap();
+}
+
+/// Creates the connector, and imports `count` idle users with single-use refresh tokens.
+pub async fn set_up(node: Node, kek: Kek, count: usize) {
+    let keyring = Keyring::new(kek);
+    keyring.follow(&node.state()).unwrap();
+
+    let mut app = provider(CONNECTOR);
+    let template = NewRefresh {
+        config: RefreshConfig::new(Strategy::OAuth2RefreshToken, ISSUER),
+        material: BTreeMap::new(),
+    };
+    app.refreshes.insert(key(CONNECTOR), template);
+    let create = CreateConnector {
+        provider: app,
+        connector: settings(KEEP_ALIVE_MS),
+    };
+    perform(&node, Command::CreateConnector(Box::new(create))).await;
+
+    let grant = |n: &u128| {
+        let id = CredentialId {
+            provider: ProviderId(CONNECTOR.0 + n),
+            key: key(CONNECTOR),
+        };
+        let context = Context::material(&id, REFRESH_TOKEN);
+        ImportedGrant {
+            id: id.provider,
+            user: format!("user-{n}").parse().unwrap(),
+            refresh_token: keyring.seal(&context, &Secret::new("0")).unwrap(),
+            unused_ms: 0,
+            settings: BTreeMap::new(),
+            granted: None,
+            config: None,
+        }
+    };
+    for batch in Vec::from_iter(1..=count as u128).chunks(BATCH_MAX) {
+        let import = ImportConnections {
+            connector: CONNECTOR,
+            grants: batch.iter().map(grant).collect(),
+        };
+        perform(&node, Command::ImportConnections(import)).await;
+    }
+}
+
+/// Does what a gateway does while a reader waits for each user's token.
+pub async fn read_all(node: Node) {
+    let state = node.state();
+    let demands = state.connection_credentials().map(|connection| {
+        node.propose(Command::MintOnDemand(MintOnDemand {
+            credential: connection.id.clone(),
+            generation: connection.generation,
+        }))
+    });
+    join_all(demands).await;
+
+    while count_unminted(&node.state()) > 0 {
+        for connection in node.state().connection_credentials() {
+            if connection.value.is_none() {
+                node.announce_reader(&connection.id);
+            }
+        }
+        sleep(Duration::from_secs(1)).await;
+    }
+}
+
+pub async fn shorten_keep_alive(node: Node) {
+    let update = UpdateConnector {
+        id: CONNECTOR,
+        expected_version: 1,
+        config: BTreeMap::new(),
+        connector: settings(SHORTER_KEEP_ALIVE_MS),
+        template: None,
+        resume: false,
+    };
+    // The leader may die before it responds.
+    let update = Command::UpdateConnector(Box::new(update));
+    drop(node.propose(update).await);
+}
+
+/// The number of users who are not due within the shorter keep-alive.
+pub fn count_unchanged(state: &State) -> usize {
+    let latest = state.meta.clock + Duration::from_millis(SHORTER_KEEP_ALIVE_MS);
+    let connections = state.connection_credentials();
+    connections
+        .filter(|connection| connection.due().is_none_or(|(at, _)| at > latest))
+        .count()
+}
+
+/// The number of users who have never had a token.
+pub fn count_unminted(state: &State) -> usize {
+    let refreshes = state.connection_credentials().flat_map(|c| &c.refresh);
+    refreshes
+        .filter(|refresh| refresh.last_mint_at.is_none())
+        .count()
+}
