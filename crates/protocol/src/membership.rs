@@ -74,13 +74,14 @@ pub fn next_step(
     // Remove a lost replica whose address a new one has taken over.
     let has_health =
         |id: &ReplicaId, what: fn(VoterHealth) -> bool| health.get(id).is_some_and(|h| what(*h));
-    // The successor has joined later, at this address, and is still there. Otherwise, one of the two
-    // has merely moved. Ids are assigned in the order of the joins.
+    // The successor has joined at this address, and is still there. A replica that has merely moved
+    // there is not replaced by one that joined before it. Ids are assigned in the order of the joins.
+    let has_joined_at = |id, address: &str| nodes.get(&id).is_some_and(|joined| joined == address);
     let is_replaced = |id: ReplicaId, address: &str| {
         registered.values().any(|other| {
-            other.id > id
+            (other.id > id || (other.id < id && has_joined_at(id, address)))
                 && other.peer_address == address
-                && nodes.get(&other.id).is_some_and(|joined| joined == address)
+                && has_joined_at(other.id, address)
                 && has_health(&other.id, VoterHealth::answers)
         })
     };
@@ -250,6 +251,15 @@ mod tests {
         ];
         let step = Some(MembershipStep::RemoveReplica(ReplicaId(4)));
         check("five voters, four machines", &all, before, &health, step);
+    }
+
+    #[test]
+    fn a_later_replica_is_removed_if_the_earlier_one_at_its_address_has_returned() {
+        let all = [(1, "a"), (2, "b"), (3, "c"), (4, "c")];
+        let joined: (&[&[u64]], _) = (&[&[1, 2, 3]], &all[..]);
+        let health = [(1, Stable), (2, Stable), (3, Stable), (4, Lost)];
+        let step = Some(MembershipStep::RemoveReplica(ReplicaId(4)));
+        check("both have joined there", &all, joined, &health, step);
     }
 
     #[test]
