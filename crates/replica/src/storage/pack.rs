@@ -1,8 +1,8 @@
 //! A *pack* is a group of records that is compressed as a whole.
 //!
 //! Each record of a connection repeats the names of its fields and the configuration of its OAuth
-//! app, which are most of its bytes. From feature level 11 on, checkpoints, snapshots, backups and a
-//! rebuilt store therefore contain packs.
+//! app, which are most of its bytes. From feature level 11 on, checkpoints, snapshots, backups and the
+//! store therefore contain packs.
 //!
 //! A pack is its uncompressed length (`u32`, little endian) and an LZ4 block. The block contains
 //! keys and values in turn, each after its length (`u32`, little endian).

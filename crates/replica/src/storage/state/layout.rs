@@ -9,9 +9,9 @@
 //! These rows depend only on the state, so replicas with equal states have equal
 //! [digests](super::content).
 //!
-//! A table that is written from scratch has its providers and credentials in [packs](pack) instead.
-//! A pack is never changed: a record that changes later gets its own row, which takes precedence. If
-//! it is removed, that row is empty.
+//! From feature level 11 on, the table contains these rows in [packs](pack), and only grows. Each
+//! write adds packs with the rows that it changes, and the newest version of a row counts. An empty
+//! one means that the row has been removed.
 
 use std::collections::BTreeSet;
 
@@ -30,15 +30,11 @@ use crate::storage::pack::{self, Packer};
 pub(crate) const SINGLE: u8 = b'r';
 const AUDIT: u8 = b's';
 const ANSWERS: u8 = b't';
-/// Packs sort last, so that the rows that override their records are read first.
-const PACK: u8 = b'u';
+const PACK: u8 = b'v';
 
 /// The number of consecutive audit numbers or positions in one group. That many audit records fill
 /// about one chunk. This is part of the stored format.
 const GROUP_LEN: u64 = 16;
-
-/// Writing a changed row costs about as much as writing this many records in packs or groups.
-const RECORDS_PER_ROW_COST: usize = 8;
 
 /// Identifies a row. A group is named by its first audit number or position.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -95,24 +91,6 @@ impl TableRow {
             .collect();
         (!records.is_empty()).then(|| encode(&records))
     }
-
-    /// The change that gives the row its content in `state`.
-    pub(super) fn change(&self, state: &State) -> TableChange {
-        let empty = self.packed_key(state).map(|_| Vec::new());
-        (self.key(), self.value(state).or(empty))
-    }
-
-    /// The key of the row's record, if a pack may contain it.
-    fn packed_key(&self, state: &State) -> Option<&Key> {
-        match self {
-            Self::Single(key @ (Key::Provider(_) | Key::Credential(_)))
-                if state.has(Feature::PackedRecords) =>
-            {
-                Some(key)
-            }
-            Self::Single(_) | Self::Audit(_) | Self::Answers(_) => None,
-        }
-    }
 }
 
 /// The rows in which `old` and `new` may differ. `keys` has to contain each record that differs.
@@ -134,205 +112,99 @@ pub(super) fn rows(state: &State) -> impl Iterator<Item = TableRow> {
         .filter(move |row| matches!(row, TableRow::Single(_)) || groups.insert(row.key()))
 }
 
-/// Whether writing `state` into an empty table costs less than writing that many changed rows.
-pub(super) fn is_cheaper_from_scratch(state: &State, changed_rows: usize) -> bool {
-    let packed = state.providers.len() + state.credentials.len();
-    let shared = packed + state.audit.len() + state.answers.len();
-    let Some(rows_left) = changed_rows.checked_sub(shared / RECORDS_PER_ROW_COST) else {
-        return false;
-    };
-
-    // Each other record, such as a sandbox, has its own row.
-    state.has(Feature::PackedRecords) && state.keys().count() <= shared + rows_left
-}
-
-/// The changes that write `state` into an empty table.
-pub(super) fn first_changes(state: &State) -> impl Iterator<Item = TableChange> {
-    let mut rows = rows(state).fuse();
+/// The changes of the table that give `rows` their content in `state`, the state after the log
+/// entry at `index`.
+pub(super) fn changes(
+    state: &State,
+    index: u64,
+    rows: impl IntoIterator<Item = TableRow>,
+) -> impl Iterator<Item = TableChange> {
+    let mut rows = rows.into_iter().fuse();
     let mut packer = Packer::default();
-    let mut packs = 0_u64;
-    let mut pack_row = move |pack| {
+    let mut packs = 0_u32;
+    let mut store_pack = move |pack| {
         packs += 1;
-        ([&[PACK], &packs.to_be_bytes()[..]].concat(), Some(pack))
+        // The index is inverted, so that the newest packs are read first.
+        let key = [&[PACK], &(!index).to_be_bytes()[..], &packs.to_be_bytes()].concat();
+        (key, Some(pack))
     };
 
     std::iter::from_fn(move || {
         for row in &mut rows {
-            let Some(key) = row.packed_key(state) else {
-                return Some(row.change(state));
-            };
-            if let Some(value) = state.record(key)
-                && let Some(pack) = packer.add(&key.to_bytes(), &value)
-            {
-                return Some(pack_row(pack));
+            let (key, value) = (row.key(), row.value(state));
+            if !is_packed(state, &row) {
+                return Some((key, value));
+            }
+            if let Some(pack) = packer.add(&key, &value.unwrap_or_default()) {
+                return Some(store_pack(pack));
             }
         }
-        packer.finish().map(&mut pack_row)
+        packer.finish().map(&mut store_pack)
     })
 }
 
-/// Builds a state from the rows of a table, which have to come in the order of their keys.
+/// The row with the feature level stays outside of the packs, where earlier releases can read it.
+fn is_packed(state: &State, row: &TableRow) -> bool {
+    state.has(Feature::PackedRecords) && *row != TableRow::Single(Key::Meta)
+}
+
+/// Builds a state from the content of a table, which has to come in the order of its keys.
 #[derive(Default)]
 pub(super) struct Loader {
     pub(super) state: State,
-    /// The records that a pack may still contain, although they have been removed.
-    removed: BTreeSet<Key>,
+    /// The keys of the packed rows so far, except for providers and credentials that `state` has.
+    /// There can be millions of those.
+    seen: BTreeSet<Vec<u8>>,
 }
 
 impl Loader {
-    /// Adds the records of one row.
+    /// Adds a pack, or a row outside of the packs.
     pub(super) fn add(&mut self, key: &[u8], value: &[u8]) -> Result<(), BadRecord> {
         match key {
-            [SINGLE, key @ ..] if value.is_empty() => {
-                self.removed.insert(Key::from_bytes(key)?);
-                Ok(())
-            }
-            [SINGLE, key @ ..] => self.state.load(&Key::from_bytes(key)?, value),
-            [PACK, ..] => pack::unpack(value, |key, value| {
-                let key = Key::from_bytes(key)?;
-                if self.has_own_row(&key) {
-                    return Ok(());
-                }
-                self.state.load(&key, value)
-            }),
-            _ => {
-                let records: Vec<(ByteBuf, ByteBuf)> = decode(value)
-                    .map_err(|e| BadRecord::Damaged(format!("a group of records {e}")))?;
-                records
-                    .iter()
-                    .try_for_each(|(key, value)| self.state.load(&Key::from_bytes(key)?, value))
-            }
+            [PACK, ..] => pack::unpack(value, |key, value| self.add_packed_row(key, value)),
+            // It would hide its later versions.
+            _ if self.state.has(Feature::PackedRecords) => Err(BadRecord::Damaged(
+                "a row is outside of the packs".to_owned(),
+            )),
+            _ => self.add_row(key, value),
         }
     }
 
-    fn has_own_row(&self, key: &Key) -> bool {
-        self.removed.contains(key)
-            || matches!(key, Key::Provider(id) if self.state.providers.contains_key(id))
-            || matches!(key, Key::Credential(id) if self.state.credentials.contains_key(id))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::collections::BTreeMap;
-
-    use evermint_core::apply::apply_all;
-    use evermint_core::audit::{Origin, RefusedCalls};
-    use evermint_core::command::{Command, Proposal, RaiseFeatureLevel, RecordDeniedCalls};
-    use evermint_core::id::{ReplicaId, RequestId};
-    use evermint_core::settings::Settings;
-    use evermint_core::state::ANSWERS_MAX;
-    use evermint_core::time::UnixMs;
-    use evermint_core::version::GROUPED_RECORDS;
-
-    use super::*;
-
-    const ANSWERS_KEPT: u128 = ANSWERS_MAX as u128;
-
-    /// A state, and a table that follows it through [`changed_rows`].
-    #[derive(Default)]
-    struct Mirror {
-        state: State,
-        table: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
-    }
-
-    impl Mirror {
-        fn new() -> Self {
-            let mut mirror = Self::default();
-            mirror.state.meta.settings = Some(Settings {
-                audit_retention: 100,
-                ..Settings::default()
-            });
-            mirror
+    /// Adds a row, unless a newer pack has had it.
+    fn add_packed_row(&mut self, key: &[u8], value: &[u8]) -> Result<(), BadRecord> {
+        let record = match key {
+            [SINGLE, record @ ..] => Some(Key::from_bytes(record)?),
+            _ => None,
+        };
+        let is_in_state = match &record {
+            Some(Key::Provider(id)) => Some(self.state.providers.contains_key(id)),
+            Some(Key::Credential(id)) => Some(self.state.credentials.contains_key(id)),
+            _ => None,
+        };
+        if is_in_state == Some(true) || self.seen.contains(key) {
+            return Ok(());
         }
 
-        /// Applies `command` once for each request, checks the table, and returns the number of
-        /// changed rows.
-        fn apply(&mut self, requests: impl IntoIterator<Item = u128>, command: &Command) -> usize {
-            let propose = |n| Proposal {
-                request: RequestId(n),
-                by: None,
-                command: command.clone(),
-            };
-            let proposals: Vec<_> = requests.into_iter().map(propose).collect();
-            let old = self.state.clone();
-            let (_, keys) = apply_all(&mut self.state, &proposals, UnixMs(1));
-            let rows = changed_rows(&old, &self.state, &keys);
-            let count = rows.len();
-            self.table
-                .extend(rows.iter().map(|row| row.change(&self.state)));
-            self.table.retain(|_, value| value.is_some());
-            assert!(
-                self.table == first_changes(&self.state).collect(),
-                "a snapshot has other rows"
-            );
-            let mut loaded = Loader::default();
-            for (key, value) in &self.table {
-                loaded.add(key, value.as_ref().unwrap()).unwrap();
-            }
-            assert!(loaded.state == self.state, "a restart loads another state");
-            count
+        let is_removed = value.is_empty();
+        if is_removed || is_in_state.is_none() {
+            self.seen.insert(key.to_vec());
         }
-
-        /// Adds an audit record and an answer for each request.
-        fn write(&mut self, requests: impl IntoIterator<Item = u128>) -> usize {
-            let text = String::new;
-            let by = Origin {
-                who: text(),
-                name: String::new(),
-                from: text(),
-                replica: ReplicaId(1),
-            };
-            let calls = RefusedCalls {
-                method: text(),
-                reason: text(),
-                count: 1,
-                since: UnixMs(1),
-            };
-            let calls = vec![(by, calls)];
-            self.apply(
-                requests,
-                &Command::RecordDeniedCalls(RecordDeniedCalls { calls }),
-            )
-        }
-
-        fn upgrade(&mut self) -> usize {
-            let level = GROUPED_RECORDS;
-            self.apply(
-                [u128::MAX],
-                &Command::RaiseFeatureLevel(RaiseFeatureLevel { level }),
-            )
+        match record {
+            _ if is_removed => Ok(()),
+            Some(record) => self.state.load(&record, value),
+            None => self.add_row(key, value),
         }
     }
 
-    #[test]
-    fn each_record_has_its_own_row_until_the_feature_level_is_raised() {
-        let mut mirror = Mirror::new();
-        mirror.write(0..50);
-        let single = |(key, value): (Key, _)| ([b"r", &key.to_bytes()[..]].concat(), Some(value));
-        assert_eq!(mirror.table, mirror.state.records().map(single).collect());
-        assert_eq!(
-            mirror.upgrade(),
-            2,
-            "only the counters and one audit record change"
-        );
-    }
-
-    #[test]
-    fn groups_replace_single_rows_as_old_records_are_removed() {
-        let mut mirror = Mirror::new();
-        mirror.write(0..50);
-        mirror.upgrade();
-        for first in (50..260).step_by(7) {
-            mirror.write(first..first + 7);
+    fn add_row(&mut self, key: &[u8], value: &[u8]) -> Result<(), BadRecord> {
+        if let [SINGLE, key @ ..] = key {
+            return self.state.load(&Key::from_bytes(key)?, value);
         }
-        // Request 0 loses its answer, and then gets a new one in a group.
-        mirror.write((260..260 + ANSWERS_KEPT).chain([0]));
-        assert_eq!(
-            mirror.table.keys().filter(|key| key[0] == SINGLE).count(),
-            1
-        );
-        let rows = mirror.write(10_000..10_064);
-        assert!(rows <= 21, "{rows} rows for 257 changed records");
+
+        let records: Vec<(ByteBuf, ByteBuf)> =
+            decode(value).map_err(|e| BadRecord::Damaged(format!("a group of records {e}")))?;
+        records
+            .iter()
+            .try_for_each(|(key, value)| self.state.load(&Key::from_bytes(key)?, value))
     }
 }

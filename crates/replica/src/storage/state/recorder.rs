@@ -46,13 +46,12 @@ const COLLECT_TIME: Duration = Duration::from_secs(1);
 const DIGEST_EVERY: u64 = 64;
 
 /// The time between two writes to sled grows by this much per credential, from [`COLLECT_TIME`] up to
-/// [`WRITE_INTERVAL_MAX`]. Each write replaces the same few rows, such as the counters. sled then
-/// reclaims their space by rewriting the whole page of each credential that was written beside them.
+/// [`WRITE_INTERVAL_MAX`]. A row that changes several times in between is written once.
 const WRITE_INTERVAL_EACH: Duration = Duration::from_millis(3);
 const WRITE_INTERVAL_MAX: Duration = Duration::from_secs(30);
 
-/// Fewer changed rows than this are never a reason to replace the store.
-const REPLACING_ROWS_MIN: usize = 4_096;
+/// This many changed rows are written at once, because their keys take memory.
+const UNWRITTEN_MAX: usize = 16_384;
 
 /// How much a store may exceed the size that its content explains, before it is replaced.
 const SPARE_BYTES: u64 = 16 * 1024 * 1024;
@@ -228,7 +227,7 @@ impl Writer {
 
             let pending = match timeout(IDLE_POLL, queue.recv()).await {
                 Ok(Some(pending)) => Some(pending),
-                Ok(None) => return self.catch_up(),
+                Ok(None) => return self.attempt(Self::write),
                 Err(_) => None,
             };
             if let Some(pending) = pending {
@@ -242,7 +241,8 @@ impl Writer {
             }
 
             if self.is_write_due() {
-                self.catch_up();
+                self.written_at = Some(Instant::now());
+                self.attempt(Self::write);
                 self.close_if_bloated();
             }
         }
@@ -286,22 +286,12 @@ impl Writer {
         }
         self.publish_digest();
 
+        // A table has either single rows or packs.
+        if self.state.has(Feature::PackedRecords) != old.has(Feature::PackedRecords) {
+            self.close();
+        }
         if self.stored.is_some() {
             self.unwritten.extend(rows);
-        }
-    }
-
-    /// Gives the store the newest state. After an import or a key rotation, it is cheaper to write all
-    /// records in packs than the changed ones in rows.
-    fn catch_up(&mut self) {
-        self.written_at = Some(Instant::now());
-
-        let changed = self.unwritten.len();
-        if changed >= REPLACING_ROWS_MIN && layout::is_cheaper_from_scratch(&self.state, changed) {
-            self.close();
-            self.attempt(Self::rebuild);
-        } else {
-            self.attempt(Self::write);
         }
     }
 
@@ -374,7 +364,7 @@ impl Writer {
         let interval = (WRITE_INTERVAL_EACH * credentials).clamp(COLLECT_TIME, WRITE_INTERVAL_MAX);
         let has_waited = self.written_at.is_none_or(|at| at.elapsed() >= interval);
 
-        has_waited && !self.unwritten.is_empty()
+        (has_waited && !self.unwritten.is_empty()) || self.unwritten.len() >= UNWRITTEN_MAX
     }
 
     /// Writes the changed rows, and syncs the store.
@@ -391,7 +381,8 @@ impl Writer {
         };
         stored.store.set_sound(false);
 
-        let changes = rows.iter().map(|row| row.change(&self.state));
+        let index = self.meta.last_log_id.map_or(0, |applied| applied.index);
+        let changes = layout::changes(&self.state, index, rows);
         write_rows(
             &stored.store,
             &stored.table,
@@ -441,6 +432,7 @@ impl RecordChanges {
 mod tests {
     use evermint_core::id::Workspace;
     use evermint_core::record::Key;
+    use evermint_core::version::LEVEL_11;
 
     use super::*;
     use crate::raft::stored::StoredLogId;
@@ -464,6 +456,10 @@ mod tests {
         let mut recorder = Recorder::start(first, home, views, Rewrites::default()).unwrap();
         let (mut state, mut given) = (State::default(), Vec::new());
         for index in 1..DIGEST_EVERY {
+            // The store changes its layout on the way.
+            if index == DIGEST_EVERY / 2 {
+                state.meta.feature_level = LEVEL_11;
+            }
             let mut keys = Vec::new();
             for n in 0..20 {
                 let workspace = Workspace::new(format!("w-{index}-{n}")).unwrap();

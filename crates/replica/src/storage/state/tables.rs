@@ -117,14 +117,9 @@ impl StoredState {
         store.drop_table(&table_name(old + 1))?;
         let table = store.table(&table_name(old + 1))?;
         let mut digest = Digest::default();
-        if meta.last_log_id.is_some() {
-            write_rows(
-                &store,
-                &table,
-                layout::first_changes(&state),
-                &meta,
-                &mut digest,
-            )?;
+        if let Some(applied) = meta.last_log_id {
+            let changes = layout::changes(&state, applied.index, layout::rows(&state));
+            write_rows(&store, &table, changes, &meta, &mut digest)?;
         }
 
         let pointer = (old + 1).to_be_bytes().to_vec();

@@ -104,10 +104,14 @@ fn state_with_users(level: u32) -> State {
 }
 
 fn meta() -> SnapshotMeta {
+    meta_at(1)
+}
+
+fn meta_at(index: u64) -> SnapshotMeta {
     let id = StoredLogId {
         term: 1,
         leader: 1,
-        index: 1,
+        index,
     };
     SnapshotMeta {
         last_log_id: Some(id.into()),
@@ -119,15 +123,15 @@ fn open(dir: &Path) -> Store {
     Store::open(dir, 1 << 20, Hold::default()).unwrap()
 }
 
-/// Changes one connection and deletes another, in `stored` and in `content`.
-fn change(stored: &mut StoredState, content: &mut Content) -> State {
+/// Changes the connection of `user` and deletes the next one, in `stored` and in `content`.
+fn change(stored: &mut StoredState, content: &mut Content, user: u128) -> State {
     let mut state = State::clone(&stored.state);
     let demand = MintOnDemand {
-        credential: connection(1),
+        credential: connection(user),
         generation: Generation(0),
     };
     let deletion = DeleteConnection {
-        id: connection(2).provider,
+        id: connection(user + 1).provider,
         material: BTreeMap::new(),
         keeps_grant: true,
         endpoint: None,
@@ -137,30 +141,52 @@ fn change(stored: &mut StoredState, content: &mut Content) -> State {
 
     let rows = layout::changed_rows(&stored.state, &state, &keys);
     content.update(&stored.state, &state, rows.iter());
-    let changes = rows.iter().map(|row| row.change(&state));
+    let index = state.meta.position.0;
     write_rows(
         &stored.store,
         &stored.table,
-        changes,
-        &meta(),
+        layout::changes(&state, index, rows),
+        &meta_at(index),
         &mut stored.digest,
     )
     .unwrap();
+    stored.state = Arc::new(state.clone());
     state
 }
 
 #[test]
-fn later_changes_and_deletions_override_the_packs_of_a_store() {
+fn the_newest_pack_with_a_row_decides_its_content() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut state = state_with_users(LEVEL_11);
+    state.meta.grouped_since = Some(state.meta.position);
+    let mut content = Content::of_state(&state);
+    let mut stored = StoredState::write(open(dir.path()), meta(), Arc::new(state)).unwrap();
+    let first_chunks = stored.digest.chunks;
+    assert!(first_chunks < 50, "{first_chunks} chunks");
+
+    // Each write deletes a connection that the previous one may have changed, and adds to a group.
+    for user in [7, 6, 3, 1] {
+        let changed = change(&mut stored, &mut content, user);
+        assert!(*StoredState::read(stored.store.clone()).unwrap().state == changed);
+        assert_eq!(content, Content::of_state(&changed));
+    }
+    assert_eq!(stored.state.connection_count() as u128, USERS - 4);
+    assert_eq!(stored.digest.chunks, first_chunks + 4);
+}
+
+#[test]
+fn a_row_outside_of_the_packs_is_damage() {
     let dir = tempfile::tempdir().unwrap();
     let state = Arc::new(state_with_users(LEVEL_11));
-    let mut content = Content::of_state(&state);
     let mut stored = StoredState::write(open(dir.path()), meta(), state).unwrap();
-    assert!(stored.digest.chunks < 50, "{} chunks", stored.digest.chunks);
 
-    let changed = change(&mut stored, &mut content);
-    assert_eq!(changed.connection_count() as u128, USERS - 1);
-    assert!(*StoredState::read(stored.store).unwrap().state == changed);
-    assert_eq!(content, Content::of_state(&changed));
+    let row = layout::TableRow::Single(Key::Provider(CONNECTOR));
+    let change = (row.key(), row.value(&stored.state));
+    let (store, table) = (&stored.store, &stored.table);
+    write_rows(store, table, [change], &meta(), &mut stored.digest).unwrap();
+
+    let error = StoredState::read(stored.store).err().unwrap().to_string();
+    assert!(error.contains("outside of the packs"), "{error}");
 }
 
 /// Release 0.1.9 compares the digest of its table, and has to be able to read this one.
@@ -172,7 +198,7 @@ fn at_level_10_each_record_has_its_row_and_the_digest_is_that_of_the_table() {
     let mut stored = StoredState::write(open(dir.path()), meta(), state).unwrap();
     assert_eq!(content.digest, stored.digest.sum);
 
-    let changed = change(&mut stored, &mut content);
+    let changed = change(&mut stored, &mut content, 1);
     assert_eq!(content.digest, stored.digest.sum);
     assert_eq!(stored.digest.chunks, changed.keys().count() as u64);
 }
@@ -208,18 +234,4 @@ fn a_snapshot_has_packs_only_from_level_11_on_and_begins_with_the_level() {
         assembly.add(chunk.clone()).unwrap();
         assert!(assembly.finish(*trailer).unwrap().0 == state);
     }
-}
-
-#[test]
-fn a_store_is_replaced_only_if_much_has_changed_and_it_can_have_packs() {
-    let state = state_with_users(LEVEL_11);
-    let users = state.credentials.len();
-    let shards = state.shards.len();
-
-    assert!(layout::is_cheaper_from_scratch(&state, users + shards));
-    assert!(!layout::is_cheaper_from_scratch(&state, users / 5));
-    assert!(!layout::is_cheaper_from_scratch(
-        &state_with_users(LEVEL_10),
-        100 * users
-    ));
 }
