@@ -33,6 +33,8 @@ pub(crate) struct CredentialIndex {
     by_token_expiry: ByTime,
     by_fixed_expiry: ByTime,
     verdicts: OrdMap<(ProviderId, Verdict), u32>,
+    /// Counts the connections with an accepted grant, by connector.
+    accepted_grants: OrdMap<ProviderId, u32>,
     secrets_by_key: OrdMap<DataKeyId, u32>,
 }
 
@@ -46,6 +48,7 @@ struct Entries {
     token_expiry: Option<(UnixMs, [u8; 16])>,
     fixed_expiry: Option<(UnixMs, [u8; 16])>,
     verdict: Vec<(ProviderId, Verdict)>,
+    accepted_by: Vec<ProviderId>,
     data_keys: Vec<DataKeyId>,
 }
 
@@ -80,6 +83,7 @@ impl Entries {
             token_expiry: token_expiry.map(entry),
             fixed_expiry: fixed_expiry(credential, EVENT_CLOCK_OFFSET).map(entry),
             verdict: vec![(connector, verdict)],
+            accepted_by: Vec::from_iter(credential.has_accepted_grant().then_some(connector)),
             data_keys: sealed_in_credential(credential)
                 .map(|(_, sealed)| sealed.key)
                 .collect(),
@@ -112,6 +116,7 @@ impl CredentialIndex {
             new.fixed_expiry,
         );
         recount(&mut self.verdicts, old.verdict, new.verdict);
+        recount(&mut self.accepted_grants, old.accepted_by, new.accepted_by);
         recount(&mut self.secrets_by_key, old.data_keys, new.data_keys);
     }
 }
@@ -178,6 +183,12 @@ impl State {
             .take_while(|((of, _), _)| *of == connector)
             .map(|(_, count)| u64::from(*count))
             .sum()
+    }
+
+    /// The number of a connector's connections that have an accepted grant.
+    pub(crate) fn accepted_grant_count(&self, connector: ProviderId) -> u32 {
+        let count = self.index.accepted_grants.get(&connector);
+        count.copied().unwrap_or(0)
     }
 
     /// The number of sealed values in connections, for each data key that has any.

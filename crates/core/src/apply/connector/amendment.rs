@@ -14,9 +14,11 @@ use crate::apply::provider::check_count;
 use crate::command::{
     AmendConnector, Done, NewRefresh, Outcome, Refusal, Rollout, UpdateConnector,
 };
+use crate::connector::{EXAMINED_MAX, UserId};
 use crate::credential::Credential;
 use crate::id::CredentialId;
 use crate::shared_grant::GrantToken;
+use crate::version::Feature;
 
 /// The number of connections that are chosen when all canaries have left. With several, one user's
 /// revoked grant cannot decide the test.
@@ -80,23 +82,36 @@ impl Tx<'_> {
             self.reschedule_connections(update, is_keep_alive_sooner);
         }
         self.wake_canary(&template_id);
-        self.replace_lost_canaries(&template_id);
+        self.replace_lost_canaries(&template_id, None);
         Ok(Done::Version(connector.version))
     }
 
     /// Hands the test of a pending amendment to other users if all of its canaries have left. The
     /// amendment would otherwise stay pending for as long as the stored client works.
-    pub(crate) fn replace_lost_canaries(&mut self, template_id: &CredentialId) {
+    ///
+    /// Only a limited number of users is examined, from `first_user` on. A command that adds a grant
+    /// names its user, so that this grant is among them.
+    pub(crate) fn replace_lost_canaries(
+        &mut self,
+        template_id: &CredentialId,
+        first_user: Option<&UserId>,
+    ) {
         if self.state.pending_of(template_id).is_none()
             || self.state.canary_of(template_id).is_some()
         {
             return;
         }
 
-        let from_first_user = "";
+        // Replicas of earlier releases examine all users, and have to choose the same ones.
+        let (first_user, examined_max) = if self.state.has(Feature::BatchedReschedules) {
+            (first_user, EXAMINED_MAX)
+        } else {
+            (None, usize::MAX)
+        };
         let canaries: Vec<_> = self
             .state
-            .connections_of(template_id.provider, from_first_user)
+            .connections_of(template_id.provider, first_user.map_or("", UserId::as_str))
+            .take(examined_max)
             .filter_map(|connection| self.state.sole_credential(connection))
             .filter(|credential| self.can_test(credential))
             .map(|credential| credential.id.provider)

@@ -164,7 +164,7 @@ impl Tx<'_> {
             let (workspace, name, count) = (&connector.workspace, &connector.name, users.len());
             let object = format_args!("{workspace}/{name} users={count}");
             self.audit_change("import-connections", object);
-            self.replace_lost_canaries(&template_id);
+            self.replace_lost_canaries(&template_id, users.first().copied());
         }
 
         let count = u32::try_from(users.len()).unwrap_or(u32::MAX);
@@ -212,7 +212,7 @@ impl Tx<'_> {
         if was_canary {
             self.update_pending(&template_id, Pending::restart);
             self.wake_canary(&template_id);
-            self.replace_lost_canaries(&template_id);
+            self.replace_lost_canaries(&template_id, None);
         }
         changed(true)
     }

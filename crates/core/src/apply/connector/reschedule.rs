@@ -8,13 +8,10 @@
 use crate::apply::Tx;
 use crate::apply::refresh::make_due;
 use crate::command::{Done, Outcome, UpdateConnector};
-use crate::connector::{BATCH_MAX, Reschedule};
+use crate::connector::{BATCH_MAX, EXAMINED_MAX, Reschedule};
 use crate::credential::{Credential, Phase, Verdict};
 use crate::id::ProviderId;
 use crate::version::Feature;
-
-/// Maximum number of connections that one command looks at. It changes at most [`BATCH_MAX`].
-const EXAMINED_MAX: usize = 4 * BATCH_MAX;
 
 impl Tx<'_> {
     /// Begins to reschedule misconfigured connections after a new configuration, those that a
@@ -73,7 +70,7 @@ impl Tx<'_> {
                 .and_then(|c| self.sole_credential(&c))
         {
             self.wake_canary(&template.id);
-            self.replace_lost_canaries(&template.id);
+            self.replace_lost_canaries(&template.id, None);
         }
         Ok(Done::Changed(true))
     }

@@ -62,7 +62,9 @@ impl Tx<'_> {
         self.apply_waiting(id);
         self.continue_test(id);
         if let Some(template_id) = connector_of_login {
-            self.replace_lost_canaries(&template_id);
+            let connection = self.state.providers.get(&id.provider);
+            let user = connection.and_then(|connection| connection.user()).cloned();
+            self.replace_lost_canaries(&template_id, user.as_ref());
         }
         Ok(Done::Committed(generation))
     }

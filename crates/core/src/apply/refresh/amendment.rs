@@ -347,11 +347,10 @@ impl Tx<'_> {
             return;
         }
 
-        let has_working_user = self
-            .state
-            .connections_of(client_source.provider, "")
-            .filter_map(|connection| self.state.sole_credential(connection))
-            .any(|other| other.id != canary.id && other.has_accepted_grant());
+        let stored_canary = self.state.credentials.get(&canary.id);
+        let is_counted = stored_canary.is_some_and(|stored| stored.has_accepted_grant());
+        let has_working_user =
+            self.state.accepted_grant_count(client_source.provider) > u32::from(is_counted);
         if refusal.class == FailureClass::GrantRefused && !has_working_user {
             // The issuer refused only the grant, not the client, and no other user has a working
             // grant that a wrong client could cut off.

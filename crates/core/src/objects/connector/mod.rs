@@ -32,6 +32,9 @@ pub const RETURN_TO_MAX: usize = 32;
 /// Maximum number of connections in one command.
 pub const BATCH_MAX: usize = 500;
 
+/// Maximum number of connections that one command looks at. It changes at most [`BATCH_MAX`].
+pub const EXAMINED_MAX: usize = 4 * BATCH_MAX;
+
 /// The name of the public material that holds the scopes of a login. They belong to the user's
 /// grant, so a connection keeps them when its connector changes.
 pub const LOGIN_SCOPE: &str = "login_scope";

@@ -1,10 +1,13 @@
 //! A connector's new client secret stays apart from the working one until it has minted.
 
 use evermint_core::command::{AddDataKey, AmendConnector, Reseal, Rollout};
+use evermint_core::connector::{BATCH_MAX, EXAMINED_MAX};
 use evermint_core::granted::Granted;
 use evermint_core::keys::{self, Resealed};
 use evermint_core::mint::Failure;
 use evermint_core::secret::{DataKeyId, Sealed};
+use evermint_core::shared_grant::GrantToken;
+use evermint_core::spent::Fingerprint;
 
 use super::users::*;
 use super::*;
@@ -183,4 +186,28 @@ fn a_pending_secret_survives_a_later_edit_and_a_key_rotation() {
             .key,
         id
     );
+}
+
+#[test]
+fn the_limited_search_for_canaries_includes_a_new_user() {
+    let mut w = two_users();
+    give(&mut w, "s-2");
+    disconnect_first_two(&mut w);
+
+    // A login without a refresh token can test nothing.
+    let unable = Granted {
+        token: Some(GrantToken::Access(Fingerprint(1))),
+        ..Granted::default()
+    };
+    let first = 10_000;
+    let last = first + EXAMINED_MAX as u128;
+    for batch in Vec::from_iter(first..last).chunks(BATCH_MAX) {
+        import_all(&mut w, batch, &unable);
+    }
+    let template = credential(&w, CONNECTOR.0).id.clone();
+    let canary = |w: &World| w.state.canary_of(&template).map(|c| c.id.provider);
+    assert_eq!(canary(&w), None);
+
+    import(&mut w, last, &Granted::default());
+    assert_eq!(canary(&w), Some(ProviderId(last)));
 }

@@ -16,8 +16,12 @@ pub(super) fn with_users(grants: &[Granted]) -> World {
 }
 
 pub(super) fn import(w: &mut World, user: u128, granted: &Granted) {
-    let grant = ImportedGrant {
-        id: ProviderId(user),
+    import_all(w, &[user], granted);
+}
+
+pub(super) fn import_all(w: &mut World, users: &[u128], granted: &Granted) {
+    let grant = |user: &u128| ImportedGrant {
+        id: ProviderId(*user),
         user: format!("u{user}").parse().unwrap(),
         refresh_token: sealed("imported"),
         unused_ms: 0,
@@ -27,7 +31,7 @@ pub(super) fn import(w: &mut World, user: u128, granted: &Granted) {
     };
     w.done(Command::ImportConnections(ImportConnections {
         connector: CONNECTOR,
-        grants: vec![grant],
+        grants: users.iter().map(grant).collect(),
     }));
 }
 
