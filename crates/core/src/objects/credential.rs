@@ -141,7 +141,7 @@ pub struct Refresh {
     /// A mint with unknown outcome. The status names it if the grant turns out to be invalid.
     pub lost: Option<Box<LostMint>>,
     /// The expiry of material, as reported by the issuer with the last mint.
-    pub learned_expiries: BTreeMap<String, LearnedExpiry>,
+    pub learned_expiries: SmallMap<String, LearnedExpiry>,
     /// A value that will be revoked after its replacement.
     pub pending_revocation: Option<Box<PendingRevocation>>,
     /// The number of failed mints since the last one that has an audit record.

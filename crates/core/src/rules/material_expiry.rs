@@ -12,6 +12,7 @@ use std::time::Duration;
 use crate::connector::Usage;
 use crate::credential::{LearnedExpiry, Refresh};
 use crate::mint::SealedMint;
+use crate::small_map::SmallMap;
 use crate::spent::REFRESH_TOKEN;
 use crate::time::CalendarMs;
 
@@ -31,7 +32,7 @@ pub const URGENT: Duration = Duration::from_secs(7 * 86_400);
 /// replaced without a new lifetime, its expiry becomes unknown. The lifetimes start at `sent_at`;
 /// `last_mint_at` is the time of the previous committed mint.
 pub(crate) fn learn(
-    known: &mut BTreeMap<String, LearnedExpiry>,
+    known: &mut SmallMap<String, LearnedExpiry>,
     sent_at: CalendarMs,
     last_mint_at: Option<CalendarMs>,
     mint: &SealedMint,
@@ -53,7 +54,7 @@ pub(crate) fn learn(
             Some(earlier) => earlier.is_fixed,
             None => false,
         };
-        known.insert(name.clone(), LearnedExpiry { at, is_fixed });
+        known.extend([(name.clone(), LearnedExpiry { at, is_fixed })]);
     }
 }
 

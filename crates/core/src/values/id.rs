@@ -13,7 +13,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use crate::intern::Interner;
 
 /// Lets equal names share one allocation when they are deserialized.
-static NAMES: LazyLock<Interner<str>> = LazyLock::new(Interner::new);
+static NAMES: LazyLock<Interner<String>> = LazyLock::new(Interner::new);
 
 /// Why a name is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -50,7 +50,8 @@ macro_rules! name {
     ($(#[$doc:meta])* $type:ident, max $max:expr, first $first:expr, rest $rest:expr, $allowed:expr $(, except $forbidden:path)? $(; stored $stored:path)?) => {
         $(#[$doc])*
         #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-        pub struct $type(Arc<str>);
+        // Each connection stores six names, and an `Arc<str>` would be twice as large.
+        pub struct $type(Arc<String>);
 
         impl<'de> Deserialize<'de> for $type {
             fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
@@ -169,7 +170,7 @@ name!(
 impl Name {
     /// The smallest name, for the beginning of ranges.
     pub fn least() -> Self {
-        Self("0".into())
+        Self(Arc::new("0".to_owned()))
     }
 }
 
@@ -205,7 +206,7 @@ impl CredentialKey {
     /// The key of the parent of a derived credential; any other key itself.
     pub fn base(&self) -> Self {
         if self.is_derived() {
-            Self(self.base_str().into())
+            Self(Arc::new(self.base_str().to_owned()))
         } else {
             self.clone()
         }
@@ -215,14 +216,14 @@ impl CredentialKey {
     pub fn base_str(&self) -> &str {
         self.0
             .split_once(DERIVED)
-            .map_or(&*self.0, |(base, _)| base)
+            .map_or(self.as_str(), |(base, _)| base)
     }
 }
 
 impl Workspace {
     /// The workspace of requests without one.
     pub fn default_workspace() -> Self {
-        Self("default".into())
+        Self(Arc::new("default".to_owned()))
     }
 }
 
@@ -413,7 +414,7 @@ pub struct CredentialId {
 impl CredentialId {
     /// An id that no credential has, and that sorts directly before those of `provider`.
     pub(crate) fn before_all_of(provider: ProviderId) -> Self {
-        static EMPTY: LazyLock<CredentialKey> = LazyLock::new(|| CredentialKey("".into()));
+        static EMPTY: LazyLock<CredentialKey> = LazyLock::new(|| CredentialKey(Arc::default()));
         let key = EMPTY.clone();
         Self { provider, key }
     }

@@ -160,7 +160,7 @@ impl Tx<'_> {
             },
             last_mint_at: old.and_then(|r| r.last_mint_at),
             lost: None,
-            learned_expiries: BTreeMap::new(),
+            learned_expiries: BTreeMap::new().into(),
             pending_revocation: None,
             unrecorded: old.map_or(0, |r| r.unrecorded),
             spent: old.and_then(|r| Some(r.spent.as_ref()?.inherited())),
