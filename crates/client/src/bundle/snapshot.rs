@@ -112,6 +112,7 @@ impl Snapshot {
     /// The placeholders and settings of a bundle, as `Bundles/GetBundle` returns it. None of its
     /// tokens is usable.
     pub fn without_tokens(bundle: evermint_proto::v1::Bundle) -> Self {
+        // No token is served, so this reader may keep even those that it would have to confine.
         let mut content = BundleContent::new(bundle, Enforcement::Destinations);
         content.bundle.expires_at_ms = Some(0);
         Self::from_content(content)
@@ -296,25 +297,28 @@ impl Snapshot {
         self.content().map_or(&[], |c| &c.bundle.problems)
     }
 
-    /// The environment of a child process: placeholders for secrets, and plain values.
+    /// The environment of a child process: placeholders for secrets, such as
+    /// `openshell:resolve:env:v7_SLACK_TOKEN`, and plain values. A placeholder can stop working when
+    /// an operator reconfigures its credential, or has replaced its static value many times.
     pub fn child_environment(&self) -> BTreeMap<String, String> {
         self.placeholders.child_environment()
     }
 
-    /// Like [`child_environment`](Self::child_environment), with placeholders in the shapes that
-    /// SDKs test for.
+    /// Like [`child_environment`](Self::child_environment), for SDKs that check the form of a token.
+    /// Their placeholders then look like one, as in `xoxb-OPENSHELL-RESOLVE-ENV-v7_SLACK_TOKEN`.
     pub fn shaped_environment(&self) -> BTreeMap<String, String> {
         self.placeholders.shaped_environment()
     }
 
     /// Like [`shaped_environment`](Self::shaped_environment), with placeholders that stand for the
-    /// newest value as long as their provider is attached: after a new login or another
-    /// configuration, and in each reader of this sandbox.
+    /// newest value as long as their provider is attached. They outlast a new login or another
+    /// configuration, and work at any agent of this sandbox, also after its restart.
     pub fn lasting_environment(&self) -> BTreeMap<String, String> {
         self.placeholders.lasting_environment()
     }
 
-    /// Whether a secret was bound to this host and port when the cluster took the bundle away.
+    /// Whether a secret was bound to this host and port when the cluster took the bundle away. A
+    /// proxy keeps intercepting such a host, to tell the program why its access has ended.
     pub fn bound_until_end(&self, host: &str, port: u16) -> bool {
         self.placeholders.bound_until_end(host, port)
     }
@@ -571,7 +575,8 @@ impl<'a> Credential<'a> {
         &self.content.aliases
     }
 
-    /// Variables from which the service's tools take other credentials.
+    /// Variables from which the service's tools take other credentials. Unset them for a child
+    /// process, because its tools would prefer them to this one.
     pub fn rival_variables(self) -> &'a [String] {
         &self.content.rival_variables
     }

@@ -55,7 +55,8 @@ pub struct Provider {
     pub config: BTreeMap<String, String>,
     /// The keys of its credentials in order.
     pub credentials: Vec<CredentialKey>,
-    /// The server of each credential.
+    /// The [server](crate::key_server) of each credential: the party that its value belongs to, such
+    /// as the vendor or a company's gateway. Only that party's hosts get the value.
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub servers: KeyServers,
     /// Increases with every change by an operator, for optimistic concurrency.
@@ -88,14 +89,15 @@ pub struct Route {
     pub name: Name,
     /// The provider of the credential.
     pub provider: ProviderId,
-    /// The credential's key; `None` for the provider's first one. `apply` fills it in before
+    /// The credential's key; `None` for the provider's first one. The cluster fills it in before
     /// another key becomes the first.
     pub credential: Option<CredentialKey>,
-    /// Whether `apply` has filled in `credential`, so that it is not the operator's choice.
+    /// Whether the cluster has filled in `credential`, so that it is not the operator's choice.
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub is_pinned: bool,
-    /// Whether the credential was guessed, although it seemed to belong to another server. The
-    /// route then sends it, but does not count as naming its server.
+    /// Whether the operator named none of the provider's several credentials, and the cluster chose
+    /// one that seems to belong to another server, such as the vendor's key for a gateway's URL.
+    /// The route sends that credential, but its URL is no evidence of where the credential belongs.
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub is_doubtful: bool,
     /// The model that calls use.

@@ -3,10 +3,17 @@
 //! Most profiles have none, because a setting fills their host, as in `{SHOP}.example.com`. The
 //! rules are for profiles with default hosts or wildcards. A rule never adds an endpoint.
 //!
-//! For example, Azure OpenAI's endpoints have wildcards for all resources, but an API key belongs
-//! to one of them. A rule *captures* the resource's name from the operator's URL with
-//! `{name}.**.azure.{cloud}`, and replaces the wildcards with hosts such as
-//! `{name}.openai.azure.{cloud}`. `docs/reference/profiles.md` describes the syntax.
+//! For example, the endpoint `*.models.example` stands for the resources of all customers, but an
+//! API key belongs to one of them. This rule *captures* that resource's name from the operator's URL:
+//!
+//! ```yaml
+//! when: { url: ["{name}.models.example"] }
+//! replaces: [models.example]
+//! hosts: ["{name}.models.example"]
+//! ```
+//!
+//! With the URL `https://acme.models.example`, the key is then valid at `acme.models.example`, and at
+//! the profile's endpoints in other domains. `docs/reference/profiles.md` describes the syntax.
 
 use std::collections::BTreeMap;
 
@@ -53,7 +60,8 @@ pub(crate) struct ServerFacts<'a> {
 /// The rule that applies to a credential, with its hosts filled in.
 pub(crate) struct Server<'r> {
     rule: &'r ServerRule,
-    hosts: Vec<String>,
+    /// The rule's `hosts` with the captured labels, and the host of the operator's URL.
+    known_hosts: Vec<String>,
 }
 
 /// The text that each `{NAME}` in a rule's patterns has matched, by name.
@@ -94,7 +102,10 @@ impl ServerFacts<'_> {
         if let Some(url) = self.url {
             hosts.push(url.host.clone());
         }
-        Some(Server { rule, hosts })
+        Some(Server {
+            rule,
+            known_hosts: hosts,
+        })
     }
 
     /// The value that the condition `name` tests; `None` if it is missing. Patterns have the form
@@ -126,15 +137,18 @@ impl Server<'_> {
 
     /// The part of `endpoints` at which the credential is valid.
     pub(crate) fn narrow(&self, endpoints: &[Binding]) -> Vec<Binding> {
+        let is_chosen_by_url = self.rule.when.contains_key("url");
+
         let mut valid = Vec::new();
         for endpoint in endpoints {
-            if self.rule.replaced_domain(&endpoint.host).is_none() {
+            let is_in_replaced_domain = self.rule.replaced_domain(&endpoint.host).is_some();
+            if !is_in_replaced_domain {
                 valid.push(endpoint.clone());
             } else if self.has_own_hosts() {
                 valid.extend(self.without_wildcard(endpoint));
-            } else if self.rule.when.contains_key("url") && self.hosts.contains(&endpoint.host) {
-                // The operator has named this very host, such as `eu.openrouter.ai`. It stays,
-                // while the rest of its domain is removed.
+            } else if is_chosen_by_url && self.known_hosts.contains(&endpoint.host) {
+                // A rule without `hosts` removes the whole domain, except for the host in the
+                // operator's URL, such as `eu.openrouter.ai`.
                 valid.push(endpoint.clone());
             }
         }
@@ -146,7 +160,7 @@ impl Server<'_> {
         if !endpoint.host.contains('*') {
             return vec![endpoint.clone()];
         }
-        let named = self.hosts.iter().map(|host| Binding {
+        let named = self.known_hosts.iter().map(|host| Binding {
             host: host.clone(),
             ..endpoint.clone()
         });
@@ -161,6 +175,7 @@ impl Server<'_> {
 
 impl Profile {
     /// The [`bindings`](Self::bindings) that do not depend on a host that the operator has entered.
+    /// They are the vendor's, whichever server the operator's settings name.
     pub(crate) fn fixed_bindings(&self, config: &BTreeMap<String, String>) -> Vec<Binding> {
         let entered = self
             .config
@@ -216,7 +231,8 @@ fn capture_labels<'r>(pattern: &[&'r str], host: &[&str]) -> Option<Captures<'r>
         ([], []) => Some(Captures::new()),
         (["**", rest @ ..], _) => {
             // A pattern has at most one `**`, so the other labels leave only one way to match.
-            let skipped = host.len().checked_sub(rest.len() + 1)? + 1;
+            // It stands for at least one label.
+            let skipped = host.len().checked_sub(rest.len()).filter(|n| *n > 0)?;
             capture_labels(rest, &host[skipped..])
         }
         ([wanted, rest @ ..], [label, tail @ ..]) => {

@@ -1,6 +1,6 @@
 //! Records a failed mint: when it is retried, and what operators see until then.
 
-use super::{forget_loss, named, settle};
+use super::{describe_lost_mint, forget_loss, settle};
 use crate::apply::Tx;
 use crate::audit::MintEnd;
 use crate::command::{Done, Outcome, Refusal};
@@ -148,7 +148,10 @@ impl Tx<'_> {
                 let mut health = health(Verdict::NeedsReauthorization);
                 if let Some(lost) = refresh.suspected_mint() {
                     let cause = &failure.cause;
-                    health.cause = format!("{cause}; an earlier mint was lost: {}", named(lost));
+                    health.cause = format!(
+                        "{cause}; an earlier mint was lost: {}",
+                        describe_lost_mint(lost)
+                    );
                 }
                 if let Some(ticket) = refresh.superseded_tickets().first() {
                     health.remedy = format!(

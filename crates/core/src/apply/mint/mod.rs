@@ -295,6 +295,6 @@ pub(super) fn forget_loss(refresh: &mut Refresh, ticket: &Ticket) {
 }
 
 /// Describes a lost mint, for the status of a credential.
-pub(super) fn named(lost: &LostMint) -> String {
+pub(super) fn describe_lost_mint(lost: &LostMint) -> String {
     format!("mint {} by replica {}", lost.ticket, lost.replica)
 }

@@ -7,12 +7,20 @@
 //! says whether that journal may still have the response.
 //!
 //! The retry also depends on the issuer's *replay policy*: whether it accepts a spent refresh token
-//! again, for example during a short *grace period*.
+//! again, for example during a short *grace period*. Such a safe retry follows the usual backoff. Any
+//! other one waits:
+//!
+//! | The response | The retry comes |
+//! | --- | --- |
+//! | may be in a journal | shortly before the access token expires, but not before the end of `doubt_wait` |
+//! | may be in a journal, and an operator has *forced* the retry | at the end of `doubt_wait` |
+//! | is in no journal | shortly before the access token expires |
+//! | is in no journal, and a token is *wanted*, because a reader or an operator waits | immediately |
 
 use std::time::Duration;
 
 use crate::apply::Tx;
-use crate::apply::mint::named;
+use crate::apply::mint::describe_lost_mint;
 use crate::audit::MintEnd;
 use crate::command::{Done, Outcome, Refusal};
 use crate::credential::{
@@ -53,13 +61,16 @@ impl Tx<'_> {
             refresh.failures = refresh.failures.saturating_add(1);
         }
 
+        // A derived credential that mints under these tickets may already be without a token.
+        // Replicas below this feature level do not look at that.
+        let is_wanted = self.state.has(Feature::FairQueues)
+            && derived::has_waiting_borrower(self.state, &credential.id, self.stamp.at);
         let mut doubt = Doubt {
             ticket,
             since: self.stamp.at,
             until: self.stamp.at,
             response,
-            is_wanted: self.state.has(Feature::FairQueues)
-                && derived::has_waiting_borrower(self.state, &credential.id, self.stamp.at),
+            is_wanted,
             is_forced: false,
         };
 
@@ -78,7 +89,7 @@ impl Tx<'_> {
         refresh.health = if doubt.waits() {
             self.health(
                 Verdict::InDoubt,
-                format!("{cause}; {}", named(&doubt.lost())),
+                format!("{cause}; {}", describe_lost_mint(&doubt.lost())),
                 match remedy {
                     "" => usual_remedy(&doubt),
                     remedy => remedy.to_owned(),
@@ -106,12 +117,12 @@ impl Tx<'_> {
         if failure.is_none() && self.state.replicas.contains_key(&ticket.owner) {
             ResponseStatus::Awaited
         } else {
-            self.lost_response(failure)
+            self.status_without_journal(failure)
         }
     }
 
     /// The status of a response that no journal has. It respects the issuer's `Retry-After`.
-    fn lost_response(&self, failure: Option<&Failure>) -> ResponseStatus {
+    fn status_without_journal(&self, failure: Option<&Failure>) -> ResponseStatus {
         let wait_ms = failure.and_then(|f| f.retry_after_ms);
         let after = |ms: u64| self.stamp.at + Duration::from_millis(ms.min(RETRY_AFTER_MAX_MS));
         ResponseStatus::Lost {
@@ -147,6 +158,9 @@ impl Tx<'_> {
             (&mut credential.phase, &mut credential.refresh)
         {
             self.plan_retry(&before, refresh, doubt);
+
+            // Whoever has asked for the retry has to see that it is under way. Otherwise the status
+            // changes with the retry's result.
             if doubt.is_wanted && !doubt.waits() && refresh.health.verdict == Verdict::InDoubt {
                 refresh.health = self.health(
                     Verdict::Retrying,
@@ -195,7 +209,7 @@ impl Tx<'_> {
         mut credential: Credential,
         failure: Option<&Failure>,
     ) {
-        let response = self.lost_response(failure);
+        let response = self.status_without_journal(failure);
         let Some(refresh) = &mut credential.refresh else {
             return;
         };
@@ -247,8 +261,10 @@ impl Tx<'_> {
         refresh.due_at = if now <= window.last_start {
             window.limit(due_at, now)
         } else {
-            let end = |token| doubt::postponement_end(self.state, token, None);
-            served(credential).map_or(due_at, |token| end(token).max(due_at))
+            // The failed retry has ended the doubt, so only the token's expiry decides.
+            let open_doubt = None;
+            let last_resort = |token| doubt::postponement_end(self.state, token, open_doubt);
+            served(credential).map_or(due_at, |token| last_resort(token).max(due_at))
         };
     }
 }
