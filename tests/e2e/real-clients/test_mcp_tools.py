@@ -60,6 +60,15 @@ def test_a_client_shows_why_a_tool_is_denied_and_goes_on_in_its_session(sandbox,
     assert (result, world.tools) == (world.receipt, [ALLOWED])
 
 
+def test_a_refusal_reaches_a_client_whose_event_stream_is_compressed(sandbox):
+    attach_notes(sandbox, f"--deny-tool {DENIED}")
+    world.compresses_events = True
+    (_, refusal), (_, result) = call_tools(sandbox, "python", DENIED, ALLOWED, path="/sse")
+
+    assert f"deny tool {DENIED}" in refusal
+    assert result == world.receipt
+
+
 @pytest.mark.parametrize("sdk", CLIENTS)
 def test_a_session_outlasts_a_call_that_its_server_does_not_answer(sandbox, sdk):
     attach_notes(sandbox, "")
@@ -70,7 +79,7 @@ def test_a_session_outlasts_a_call_that_its_server_does_not_answer(sandbox, sdk)
     assert result == world.receipt
 
 
-@pytest.mark.parametrize("client", [*CLIENTS, "codex", "curl"])
+@pytest.mark.parametrize("client", [*CLIENTS, "langchain-with-its-own-user-agent", "codex", "curl"])
 def test_a_client_fails_without_waiting_if_its_server_is_down(sandbox, client):
     url = "https://down.example.com/mcp"
     sandbox.evermint("provider create mcp --type mcp --config host=down.example.com --credential MCP_ACCESS_TOKEN=made-up")
@@ -82,6 +91,8 @@ def test_a_client_fails_without_waiting_if_its_server_is_down(sandbox, client):
     elif client == "curl":
         listing = json.dumps({"jsonrpc": "2.0", "id": 1, "method": "tools/list"})
         command = ["curl", "--fail", "--header", "MCP-Protocol-Version: 2025-11-25", "--json", listing, url]
+    elif client == "langchain-with-its-own-user-agent":
+        command = ["env", "USER_AGENT=my-app/1.0", *CLIENTS["langchain"], ALLOWED]
     else:
         command = [*CLIENTS[client], ALLOWED]
 

@@ -27,39 +27,20 @@ const DISCOVER: &str = "server/discover";
 /// How the `User-Agent` begins for HTTP clients that scripts use, and no SDK of MCP does.
 const SCRIPT_CLIENTS: [&str; 4] = ["curl/", "Wget/", "python-requests/", "Python-urllib/"];
 
-/// Who has sent a request, as far as the request shows.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Sender {
-    /// A program that writes its own JSON-RPC.
-    Script,
-    /// A client that may be an SDK, and has no session yet.
-    NewClient,
-    /// A client that may be an SDK with a session to lose.
-    Session,
-}
+/// Whether a request is known to come from a program that writes its own JSON-RPC.
+///
+/// In doubt, it is not: at an HTTP error, version 1 of the SDK for Python cancels the task that has
+/// opened the client, and with it the sessions at other servers. That includes an `initialize`, and
+/// a program may give the SDK any `User-Agent`.
+fn is_from_script(head: &Parts, content: &Value) -> bool {
+    // An SDK sends one of these headers with each request after `initialize`, unless its revision is
+    // 2025-03-26 and its server has no sessions.
+    let has_mcp_header = [VERSION_HEADER, "mcp-session-id"]
+        .iter()
+        .any(|name| head.headers.contains_key(*name));
+    let is_bare_ping = content["method"] == "ping" && !has_mcp_header;
 
-impl Sender {
-    fn from_request(head: &Parts, content: &Value) -> Self {
-        if SCRIPT_CLIENTS.iter().any(|name| has_user_agent(head, name)) {
-            return Self::Script;
-        }
-        // At an HTTP error, version 1 of the SDK for Python cancels the task that has opened the
-        // client, and with it the sessions at other servers.
-        if content["method"] == "initialize" && !has_user_agent(head, "python-httpx/") {
-            return Self::NewClient;
-        }
-
-        // An SDK sends one of these headers with each request after `initialize`, unless its revision
-        // is 2025-03-26 and its server has no sessions.
-        let has_header = [VERSION_HEADER, "mcp-session-id"]
-            .iter()
-            .any(|name| head.headers.contains_key(*name));
-        if has_header || content["method"] != "ping" {
-            Self::Session
-        } else {
-            Self::Script
-        }
-    }
+    is_bare_ping || SCRIPT_CLIENTS.iter().any(|name| has_user_agent(head, name))
 }
 
 fn has_user_agent(head: &Parts, start: &str) -> bool {
@@ -95,17 +76,17 @@ pub(super) async fn respond(
             text(StatusCode::ACCEPTED, "")
         }
         None => {
-            let sender = Sender::from_request(head, &content);
+            let is_script = is_from_script(head, &content);
             let is_server_down = matches!(
                 error.status,
                 StatusCode::BAD_GATEWAY | StatusCode::GATEWAY_TIMEOUT
             );
-            if is_server_down && sender != Sender::Session {
+            if is_server_down && is_script {
                 status = error.status;
             }
 
             // The SDK for TypeScript refuses a reply with further members. Those for Python do not.
-            let takes_members = sender == Sender::Script || has_user_agent(head, "python-httpx");
+            let takes_members = is_script || has_user_agent(head, "python-httpx");
             if takes_members && reply.is_object() {
                 add_general_members(error, &mut reply);
             }

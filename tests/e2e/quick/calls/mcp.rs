@@ -241,7 +241,7 @@ async fn on_the_older_transport_a_servers_error_ends_a_call_with_a_providers_tok
 }
 
 #[tokio::test]
-async fn a_server_that_is_down_gives_502_except_in_a_clients_session() {
+async fn a_server_that_is_down_gives_502_only_to_a_script() {
     let mut world = start(Config::default()).await;
     // Nothing listens at port 1.
     world.api.set_port(1);
@@ -250,7 +250,8 @@ async fn a_server_that_is_down_gives_502_except_in_a_clients_session() {
     for (client, header, method, status) in [
         ("curl/8.5.0", "mcp-protocol-version", "tools/list", 502),
         ("probe", "x-other", "ping", 502),
-        ("node", "x-other", "initialize", 502),
+        ("curl/8.5.0", "x-other", "initialize", 502),
+        ("my-app/1.0", "x-other", "initialize", 200),
         ("node", "mcp-protocol-version", "ping", 200),
         ("python-httpx/0.28.1", "x-other", "initialize", 200),
         ("python-httpx/0.28.1", "mcp-session-id", "tools/call", 200),

@@ -18,6 +18,8 @@ SERVER = {
     "url": URL,
     "headers": {"Authorization": f"Bearer {os.environ['MCP_ACCESS_TOKEN']}"},
 }
+if "USER_AGENT" in os.environ:
+    SERVER["headers"]["User-Agent"] = os.environ["USER_AGENT"]
 
 
 async def main():

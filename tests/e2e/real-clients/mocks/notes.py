@@ -1,5 +1,7 @@
 """An MCP server of the official SDK with several tools, which records the ones that run."""
 
+import zlib
+
 from mcp.server.mcpserver import MCPServer
 from starlette.requests import Request
 from starlette.routing import Mount
@@ -36,8 +38,24 @@ json_sessions = server.session_manager
 sse_application = server.sse_app(host="notes.example.com")
 
 
+def with_gzip(send):
+    """Compresses a response in pieces, whatever the request accepts."""
+    encoder = zlib.compressobj(wbits=16 + zlib.MAX_WBITS)
+
+    async def send_compressed(message):
+        if message["type"] == "http.response.start":
+            message["headers"] = [*message["headers"], (b"content-encoding", b"gzip")]
+        else:
+            message["body"] = encoder.compress(message.get("body", b"")) + encoder.flush(zlib.Z_SYNC_FLUSH)
+        await send(message)
+
+    return send_compressed
+
+
 async def with_token(scope, receive, send):
     world.accept_header("mcp", Request(scope))
+    if world.compresses_events and scope["path"] == "/sse":
+        send = with_gzip(send)
     await {"/mcp": application, "/json/mcp": json_application}.get(scope["path"], sse_application)(scope, receive, send)
 
 

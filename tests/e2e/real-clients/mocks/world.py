@@ -21,6 +21,7 @@ class World:
         self.models = set()
         self.regions = set()  # in which Vertex AI has served a model
         self.tools = []  # that have run at notes.example.com
+        self.compresses_events = False  # whether that server sends its event stream with gzip
         self.receipt = f"receipt-{secrets.token_hex(8)}"  # only a tool knows it
         self.repositories = None  # the directory of the git server
         self.command = "cat receipt"  # what the model asks a shell tool to run
