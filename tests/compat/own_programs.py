@@ -104,7 +104,9 @@ def variables_of_other_servers(user: User) -> Found:
 
     user.administer("inference set --provider openai --model gpt")
     user.administer("sandbox create box --provider openai")
-    found["route"] = json.loads(user.administer("sandbox bundle box -o json"))["routes"][0]["base_url"]
+    (route,) = json.loads(user.administer("sandbox bundle box -o json"))["routes"]
+    found["route"] = route["base_url"]
+    found["route gets no /v1"] = route["base_url_is_exact"]
     return found
 
 
