@@ -1,4 +1,5 @@
 //! Handling of calls: the token that is sent, the route, streaming, and errors.
+#![allow(clippy::unwrap_used, reason = "a test that fails to unwrap has failed")]
 
 mod answers;
 mod aws;
