@@ -94,7 +94,7 @@ mod tests {
 
     use super::*;
 
-    /// A kernel without `sock_diag` finds nothing, so only a wrong result is a failure there.
+    /// The kernel needs `tcp_diag`, which distributions have built in or load on demand.
     #[test]
     fn only_an_open_connection_has_an_owner() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -103,7 +103,7 @@ mod tests {
         let (_accepted, peer) = listener.accept().unwrap();
 
         let me = rustix::process::geteuid().as_raw();
-        assert!(owner(peer, address).is_none_or(|user| user == me));
+        assert_eq!(owner(peer, address), Some(me));
         assert_eq!(owner(address, "127.0.0.1:1".parse().unwrap()), None);
         drop(stream);
         assert_eq!(owner(peer, address), None);
