@@ -5,8 +5,8 @@ use evermint_core::origin::Origin;
 use evermint_core::profile::pasted_url::AZURE_API_VERSION;
 
 use crate::address::AgentAddress;
-use crate::models::{DUMMY_KEY, serving};
 use crate::route_api::Vendor;
+use crate::routes::{DUMMY_KEY, serving};
 use crate::variables::Variables;
 
 /// The variable of a token from Microsoft Entra.

@@ -1,10 +1,20 @@
 //! The variables for Google's SDKs and Gemini CLI.
+//!
+//! A program can reach Gemini in two ways:
+//!
+//! - **Through a route.** The program gets the agent as its base URL, and a dummy key without which
+//!   the SDKs do not start. The agent replaces that key with the provider's token.
+//! - **With live tokens.** The agent acts as Google's metadata server, and the program calls Vertex
+//!   AI itself.
+//!
+//! [`Variables`] has three ways to give a value: `set` replaces any other, `impose` only the user's,
+//! and `offer` none.
 
 use evermint_client::{PlainVariable, Route, Snapshot};
 
 use crate::address::AgentAddress;
-use crate::models::{DUMMY_KEY, bare, serving};
 use crate::route_api::Vendor;
+use crate::routes::{DUMMY_KEY, bare, serving};
 use crate::variables::Variables;
 use crate::vertex;
 
@@ -17,21 +27,25 @@ pub(crate) const LOCATION: &str = "GOOGLE_CLOUD_LOCATION";
 /// Replaces the host of every client for Vertex AI, even of one with its own project and identity.
 pub(crate) const VERTEX_BASE_URL: &str = "GOOGLE_VERTEX_BASE_URL";
 
-/// `live_settings` are those of the provider whose live tokens the agent serves as Google's
-/// metadata server, if it does.
+/// Sets the variables for a route or for live tokens, or none if the sandbox has neither.
+///
+/// `live_settings` are those of the provider whose live tokens the agent serves, if it does.
 pub(crate) fn configure(
     variables: &mut Variables,
     snapshot: &Snapshot,
     agent: &AgentAddress<'_>,
     live_settings: Option<&[&PlainVariable]>,
 ) {
-    match (serving(snapshot, "google_").first(), live_settings) {
-        (Some(&route), live) if live.is_none() || !Vendor::Vertex.is_behind(route) => {
-            set_route_variables(variables, route, agent, live.is_some());
-            select_api(variables, snapshot, route, agent);
-        }
-        (_, Some(settings)) => use_live_tokens(variables, settings),
-        _ => {}
+    let has_live_tokens = live_settings.is_some();
+    let default_route = serving(snapshot, "google_").first().copied();
+
+    // Live tokens already reach Vertex AI, so only a route to another API is needed beside them.
+    let is_needed = |route: &Route<'_>| !(has_live_tokens && Vendor::Vertex.is_behind(*route));
+    if let Some(route) = default_route.filter(is_needed) {
+        set_route_variables(variables, route, agent, has_live_tokens);
+        select_api(variables, snapshot, route, agent);
+    } else if let Some(settings) = live_settings {
+        use_live_tokens(variables, settings);
     }
 }
 
@@ -45,8 +59,10 @@ pub(crate) fn is_routed_at_vertex(snapshot: &Snapshot) -> bool {
         && snapshot.binds(vertex::GLOBAL_HOST, 443)
 }
 
-/// Warns if the agent chooses the region for a program that may believe it has chosen one. A class
-/// that finds the dummy key may drop its `location`, and the call then shows no trace of it.
+/// Warns if neither the provider nor the user has chosen a region, so that the agent chooses it.
+///
+/// The program may name a region in its code. But frameworks drop that argument when they find an
+/// API key such as the dummy key, so the agent never learns of it.
 pub(crate) fn warn_of_open_region(variables: &Variables, snapshot: &Snapshot) {
     let is_routed = variables.own("GOOGLE_GEMINI_BASE_URL").is_some();
     if let Some(&route) = serving(snapshot, "google_").first()
@@ -97,7 +113,12 @@ fn select_api(
 
         // The agent would not recognize the user's own key, which the SDK prefers.
         let sends_dummy_key = variables.own("GOOGLE_API_KEY") == Some(DUMMY_KEY);
-        if !(agent.routes_dummy_keys && sends_dummy_key && is_routed_at_vertex(snapshot)) {
+        let is_intercepted =
+            agent.routes_dummy_keys && sends_dummy_key && is_routed_at_vertex(snapshot);
+
+        // The base URL would also divert the clients that have their own identity, so it is set
+        // only if the call cannot reach the route otherwise.
+        if !is_intercepted {
             variables.set(VERTEX_BASE_URL, agent.models());
         }
         return;
@@ -107,6 +128,8 @@ fn select_api(
     if Vendor::Vertex.is_behind(route) {
         variables.offer("GOOGLE_GENAI_API_VERSION", "v1beta1");
     }
+
+    // A client for Vertex AI would ignore `GOOGLE_GEMINI_BASE_URL`, and so the route.
     for name in [USE_VERTEX, USE_ENTERPRISE] {
         if variables.has(name) {
             variables.set(name, "false");

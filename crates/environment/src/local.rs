@@ -14,7 +14,7 @@ use crate::address::AgentAddress;
 use crate::default_credentials::{self, Source, Surroundings};
 use crate::env_file::EnvFile;
 use crate::files::{FileError, PublicFiles};
-use crate::models::DUMMY_KEY;
+use crate::routes::DUMMY_KEY;
 use crate::switches::GoogleDefaults;
 use crate::tool_hosts::{self, NamedServer};
 use crate::variables::{Variables, placeholders};

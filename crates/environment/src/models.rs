@@ -11,14 +11,9 @@
 use evermint_client::{PlainVariable, Route, Snapshot};
 
 use crate::address::AgentAddress;
-use crate::protocols::serves;
+use crate::routes::{DUMMY_KEY, bare, serving};
 use crate::variables::Variables;
 use crate::{azure, google, vertex, watsonx};
-
-/// SDKs do not start without an API key, so they get this one. The agent removes it from every call.
-pub const DUMMY_KEY: &str = "evermint-agent";
-/// The route that is preferred.
-const DEFAULT_ROUTE: &str = "inference.local";
 
 /// An older name of `OPENAI_BASE_URL`, and the only one that LlamaIndex reads.
 pub(crate) const OPENAI_API_BASE: &str = "OPENAI_API_BASE";
@@ -66,14 +61,6 @@ fn openai(variables: &mut Variables, snapshot: &Snapshot, agent: &AgentAddress<'
     variables.set("OPENAI_BASE_URL", url);
 }
 
-/// The routes with a protocol of an API, the default route first.
-pub(crate) fn serving<'a>(snapshot: &'a Snapshot, api: &str) -> Vec<Route<'a>> {
-    let serves_api = |route: &Route<'_>| serves(*route, api);
-    let mut routes: Vec<_> = snapshot.routes().filter(serves_api).collect();
-    routes.sort_by_key(|route| route.name() != DEFAULT_ROUTE);
-    routes
-}
-
 /// Replaces the user's key, but not the placeholder of a provider. Returns the URL at which the key
 /// works.
 fn key_and_url<'a>(variables: &mut Variables, name: &str, agent: &'a AgentAddress<'_>) -> &'a str {
@@ -82,11 +69,6 @@ fn key_and_url<'a>(variables: &mut Variables, name: &str, agent: &'a AgentAddres
     }
     variables.set(name, agent.secret.unwrap_or(DUMMY_KEY));
     agent.url
-}
-
-/// A model without its publisher.
-pub(crate) fn bare(route: Route<'_>) -> &str {
-    route.model().rsplit('/').next().unwrap_or_default()
 }
 
 /// Sets the key and the URL for Anthropic's SDKs, and the model names for Claude Code.

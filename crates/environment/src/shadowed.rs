@@ -7,7 +7,7 @@ use evermint_client::Snapshot;
 use evermint_core::suggest;
 use evermint_core::suggestion::Target;
 
-use crate::models::serving;
+use crate::routes::serving;
 
 /// The key's variable, the beginning of the API's protocols, and the vendor's name.
 const VENDORS: [(&str, &str, &str); 3] = [

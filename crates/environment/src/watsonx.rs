@@ -5,7 +5,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use evermint_client::{Credential, Snapshot};
 
 use crate::env_file::EnvFile;
-use crate::models::DUMMY_KEY;
+use crate::routes::DUMMY_KEY;
 use crate::variables::Variables;
 
 /// The variable of an access token of IBM's IAM.

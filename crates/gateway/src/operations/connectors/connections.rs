@@ -8,8 +8,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use evermint_core::command::{ApplyPlan, Command, Done, ImportConnections, ImportedGrant, Kind};
-use evermint_core::connector::UserId;
+use evermint_core::command::{
+    ApplyPlan, Command, Done, ImportConnections, ImportedGrant, Kind, Refusal,
+};
+use evermint_core::connector::{NO_LOGINS, UserId};
 use evermint_core::credential::Credential;
 use evermint_core::granted::Granted;
 use evermint_core::id::{CredentialId, Position, ProviderId};
@@ -26,7 +28,6 @@ use uuid::Uuid;
 
 use super::ConnectorName;
 use super::tenants::UserSettings;
-use super::user_keys::require_logins;
 use crate::auth::caller::Call;
 use crate::auth::roles::Role;
 use crate::error::{self, Error};
@@ -232,6 +233,15 @@ impl Operations {
         reached.map_err(|_| error::not_applied_yet(answer.position))?;
         Ok((count, answer.position))
     }
+}
+
+/// Refuses a request about logins or mints if the connector has none.
+pub(super) fn require_logins(connector: &Provider) -> Result<(), Error> {
+    if connector.takes_user_keys() {
+        let (name, rule) = (connector.name.clone(), NO_LOGINS.to_owned());
+        return Err(Refusal::Connector { name, rule }.into());
+    }
+    Ok(())
 }
 
 /// The one credential of a connector or a connection.

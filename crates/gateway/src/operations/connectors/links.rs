@@ -26,7 +26,7 @@ use tokio::time::Instant;
 use url::Url;
 use uuid::Uuid;
 
-use super::connections::credential_of;
+use super::connections::{credential_of, require_logins};
 use super::tenants::{Settings, UserSettings};
 use super::{ConnectorName, settings_of};
 use crate::auth::caller::{Call, Caller};
@@ -69,7 +69,7 @@ impl Operations {
         self.permitted_connector(call, named, Role::Editor).await?;
         self.replica.catch_up().await?;
         let (permit, connector) = self.permitted_connector(call, named, Role::Editor).await?;
-        super::user_keys::require_logins(&connector)?;
+        require_logins(&connector)?;
         let connector =
             Box::pin(self.with_registered_client(call, &permit, connector, &user)).await?;
 

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use evermint_core::command::{Answer, ApplyPlan, Command, Refusal, SetUserKey, UpdateConnector};
-use evermint_core::connector::{NO_LOGINS, UserId};
+use evermint_core::connector::UserId;
 use evermint_core::destinations::{Destinations, ProviderDestinations, Refreshes, server_setting};
 use evermint_core::id::{CredentialId, ProviderId};
 use evermint_core::profile::binding::Binding;
@@ -157,15 +157,6 @@ fn check_keys_stay(state: &State, catalog: &Catalog, command: &Command) -> Resul
                 check_server_stays(state, catalog, [before, (Some(*new), &changed)])?;
             }
         }
-    }
-    Ok(())
-}
-
-/// Refuses a request about logins or mints if the connector has none.
-pub(crate) fn require_logins(connector: &Provider) -> Result<(), Error> {
-    if connector.takes_user_keys() {
-        let (name, rule) = (connector.name.clone(), NO_LOGINS.to_owned());
-        return Err(Refusal::Connector { name, rule }.into());
     }
     Ok(())
 }
