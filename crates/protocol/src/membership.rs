@@ -11,7 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use evermint_core::id::ReplicaId;
-use evermint_core::state::State;
+use evermint_core::state::{Replica, State};
 
 use crate::voters::{RegisteredReplicas, VoterHealth, check_removal, chosen_voters, next_voters};
 
@@ -24,6 +24,8 @@ pub enum MembershipStep {
     SetVoters(BTreeSet<ReplicaId>),
     /// Stop replicating to these replicas.
     DropLearners(BTreeSet<ReplicaId>),
+    /// Record that a replica has moved to this address, which no other one has.
+    SettleAddress(ReplicaId, String),
     /// Remove a replica from the state: another one has joined at its address.
     RemoveReplica(ReplicaId),
 }
@@ -33,7 +35,8 @@ pub enum MembershipStep {
 pub struct Membership {
     /// The voters; two sets while one replaces the other.
     pub voters: Vec<BTreeSet<ReplicaId>>,
-    /// All replicas to which the log is replicated, with the address at which each one joined.
+    /// All replicas to which the log is replicated, with the address at which each one has
+    /// *settled*: it has joined there, or has had that address to itself after a move.
     pub nodes: BTreeMap<ReplicaId, String>,
 }
 
@@ -71,23 +74,29 @@ pub fn next_step(
         return Some(MembershipStep::SetVoters(next));
     }
 
-    // Remove a lost replica whose address a new one has taken over.
+    let is_settled = |r: &Replica| nodes.get(&r.id) == Some(&r.peer_address);
+    let neighbours = |r: &Replica| {
+        let others = registered.values().filter(|other| other.id != r.id);
+        Vec::from_iter(others.filter(|other| other.peer_address == r.peer_address))
+    };
+    let mut replicas = registered.values();
+    if let Some(moved) = replicas.find(|r| !is_settled(r) && neighbours(r).is_empty()) {
+        return Some(MembershipStep::SettleAddress(
+            moved.id,
+            moved.peer_address.clone(),
+        ));
+    }
+
+    // Remove a lost replica whose address a new one has taken over. A replica that has moved to the
+    // address of another member has not settled there. It may only have copied settings, so it
+    // neither replaces that member nor is replaced by it.
     let has_health =
         |id: &ReplicaId, what: fn(VoterHealth) -> bool| health.get(id).is_some_and(|h| what(*h));
-    // The successor has joined at this address, and is still there. A replica that has merely moved
-    // there is not replaced by one that joined before it. Ids are assigned in the order of the joins.
-    let has_joined_at = |id, address: &str| nodes.get(&id).is_some_and(|joined| joined == address);
-    let is_replaced = |id: ReplicaId, address: &str| {
-        registered.values().any(|other| {
-            (other.id > id || (other.id < id && has_joined_at(id, address)))
-                && other.peer_address == address
-                && has_joined_at(other.id, address)
-                && has_health(&other.id, VoterHealth::answers)
-        })
-    };
+    let is_successor = |r: &Replica| is_settled(r) && has_health(&r.id, VoterHealth::answers);
     if let Some(replaced) = registered.values().find(|r| {
         has_health(&r.id, |h| h == VoterHealth::Lost)
-            && is_replaced(r.id, &r.peer_address)
+            && is_settled(r)
+            && neighbours(r).iter().any(|other| is_successor(other))
             && check_removal(leader, voters, health, r.id).is_ok()
     }) {
         return Some(MembershipStep::RemoveReplica(replaced.id));
@@ -115,7 +124,6 @@ mod tests {
 
     use VoterHealth::{Lost, Silent, Stable};
     use evermint_core::id::InstallationId;
-    use evermint_core::state::Replica;
     use evermint_core::time::CalendarMs;
 
     use super::*;
@@ -280,10 +288,27 @@ mod tests {
             None,
         );
 
+        // Replica 2 has moved to the address of 3, which joined later.
+        let copied = [(1, "a"), (2, "c"), (3, "c"), (4, "d")];
+        let health = [(1, Stable), (2, Lost), (3, Stable), (4, Stable)];
+        check("nor by a later one", &copied, joined, &health, None);
+    }
+
+    #[test]
+    fn a_replica_that_moved_to_a_free_address_is_replaced_there() {
         // Replica 2 has taken the address that 3 has left.
         let shifted = [(1, "a"), (2, "c"), (3, "e"), (4, "d")];
+        let voters: &[&[u64]] = &[&[1, 3, 4]];
+        let joined = [(1, "a"), (2, "b"), (3, "c"), (4, "d")];
         let health = [(1, Stable), (2, Lost), (3, Stable), (4, Stable)];
-        check("the address was free", &shifted, joined, &health, None);
+        let step = Some(MembershipStep::SettleAddress(ReplicaId(2), "c".to_owned()));
+        check("it settles", &shifted, (voters, &joined), &health, step);
+        check("and stays", &shifted, (voters, &shifted), &health, None);
+
+        let all = [&shifted[..], &[(5, "c")]].concat();
+        let health = [&health[..], &[(5, Stable)]].concat();
+        let step = Some(MembershipStep::RemoveReplica(ReplicaId(2)));
+        check("a new disk", &all, (voters, &all), &health, step);
     }
 
     #[test]

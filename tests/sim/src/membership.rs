@@ -207,7 +207,10 @@ impl World {
         let step = next_step(&state, leader, &group.membership, &health);
         match step {
             None => {}
-            Some(MembershipStep::AddLearner(id, address)) => {
+            Some(
+                MembershipStep::AddLearner(id, address)
+                | MembershipStep::SettleAddress(id, address),
+            ) => {
                 group.membership.nodes.insert(id, address);
             }
             Some(MembershipStep::DropLearners(ids)) => {

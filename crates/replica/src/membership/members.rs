@@ -248,6 +248,10 @@ async fn take(local: &Local, step: MembershipStep) -> Result<(), String> {
         MembershipStep::AddLearner(id, address) => {
             ChangeMembers::AddNodes(BTreeMap::from([(id.0, Peer::new(&address))]))
         }
+        // Raft's messages name their receiver, so a wrong address cannot give one replica two votes.
+        MembershipStep::SettleAddress(id, address) => {
+            ChangeMembers::SetNodes(BTreeMap::from([(id.0, Peer::new(&address))]))
+        }
         // A replica that loses its vote stays as a standby.
         MembershipStep::SetVoters(voters) => ChangeMembers::ReplaceAllVoters(ids(voters)),
         MembershipStep::DropLearners(learners) => ChangeMembers::RemoveNodes(ids(learners)),

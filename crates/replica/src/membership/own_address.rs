@@ -1,8 +1,8 @@
 //! Refuses to join or to move at the peer address of another member.
 //!
 //! Such an address usually comes from copied settings. The leader could not reach the replica
-//! there, and would remove it as one that the other member has replaced. A new host at the address
-//! of a lost one passes, because the new replica itself responds there.
+//! there, so its vote would be missing without a visible cause. A new host at the address of a lost
+//! one passes, because the new replica itself responds there.
 
 use evermint_core::id::{InstallationId, ReplicaId};
 use evermint_core::state::State;

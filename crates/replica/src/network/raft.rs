@@ -81,7 +81,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 pub(crate) struct PeerLink {
     network: Network,
     to: ReplicaId,
-    /// The address with which it joined. It is used if no newer one is known.
+    /// Its address in Raft's membership. It is used if no newer one is known.
     address: String,
     /// Whether appends share a stream. Opening one takes a round trip, which a single heartbeat has
     /// no time for.

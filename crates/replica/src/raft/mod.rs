@@ -43,7 +43,7 @@ pub(crate) type StoredMembership = openraft::StoredMembership<Leader, Membership
 /// A member of the Raft cluster, as its membership records it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Peer {
-    /// Its address when it became a member. The replicated state may have a newer one.
+    /// The address at which it has joined or settled. The replicated state may have a newer one.
     pub(crate) address: String,
 }
 

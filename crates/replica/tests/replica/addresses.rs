@@ -1,5 +1,6 @@
 //! Tests of replicas that restart with other addresses.
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use evermint_core::port::StateView;
@@ -120,4 +121,62 @@ async fn the_copied_address_of_a_member_is_refused_and_costs_no_vote() {
     let node = home.restart().await;
     serves(&node, 1).await;
     assert_eq!(node.state().replicas.len(), 3);
+}
+
+/// Restarts the replica of `home` at `address`, and waits until `witness` has registered that.
+async fn move_to(home: &mut Home, address: SocketAddr, witness: &Node) -> Node {
+    home.address = address;
+    let moved = home.restart().await;
+    until("the new address is registered", || async {
+        let registered = witness.state().replicas[&moved.identity().0].clone();
+        (registered.peer_address == moved.peer_address()).then_some(())
+    })
+    .await;
+    moved
+}
+
+/// Only the moving replica responds at the address, so it cannot tell that it is another one's.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replica_that_took_the_address_of_a_stopped_later_one_is_not_replaced_by_it() {
+    let mut cluster = cluster(3).await;
+    cluster.sort_by_key(|(_, node)| node.identity().0);
+    let (later_home, later) = cluster.remove(2);
+    let (mut home, node) = cluster.remove(1);
+    let (first, own_address) = (&cluster[0].1, home.address);
+    later.shutdown().await;
+    node.shutdown().await;
+    drop((later, node));
+
+    let moved = move_to(&mut home, later_home.address, first).await;
+    moved.shutdown().await;
+    drop(moved);
+    let later = later_home.restart().await;
+    serves(&later, 1).await;
+
+    // Longer than the time after which a replica counts as lost.
+    tokio::time::sleep(timing().lost_after * 3).await;
+    assert_eq!(first.state().replicas.len(), 3);
+    let corrected = move_to(&mut home, own_address, first).await;
+    serves(&corrected, 2).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_disk_replaces_a_replica_at_the_address_to_which_it_had_moved() {
+    let mut cluster = cluster(3).await;
+    let (mut home, node) = cluster.remove(1);
+    let (first, id) = (&cluster[0].1, node.identity().0);
+    node.shutdown().await;
+    drop(node);
+
+    let moved = move_to(&mut home, Home::new().address, first).await;
+    tokio::time::sleep(timing().lost_after).await;
+    moved.shutdown().await;
+    drop(moved);
+
+    home.wipe();
+    let _successor = join(&home, first).await;
+    until("the old replica is removed", || async {
+        (!first.state().replicas.contains_key(&id)).then_some(())
+    })
+    .await;
 }
