@@ -51,7 +51,7 @@ const ALWAYS_ROUTINE: [&str; 4] = [
 ];
 
 impl Tx<'_> {
-    /// Appends one security record per group of denied calls. Skips groups with an overlong text.
+    /// Appends one record per group of denied calls. Skips groups with an overlong text.
     pub(super) fn record_denied_calls(&mut self, command: &RecordDeniedCalls) -> Outcome {
         check_count("kinds of refused calls", command.calls.len(), REFUSED_MAX)?;
 
@@ -223,12 +223,36 @@ impl Tx<'_> {
 
     fn append(
         &mut self,
-        trail: Trail,
+        mut trail: Trail,
         by: Option<Origin>,
         event: AuditEvent,
         involved: Option<Involved>,
     ) {
+        if event.is_alarm() && !self.has_room_for_alarm(by.as_ref()) {
+            trail = Trail::Routine;
+        }
         self.append_as(self.newest_number() + 1, trail, by, event, involved);
+    }
+
+    /// Whether the security chain takes another alarm of the caller `by`.
+    ///
+    /// A chain can lose only its oldest record, so a flood of alarms has to be kept out of it.
+    /// Alarms therefore have a limit of their own, as large as that of the other records. Half of
+    /// it is reserved for callers that have none yet, so that one stale agent cannot use it up.
+    fn has_room_for_alarm(&self, by: Option<&Origin>) -> bool {
+        let alarms = &self.state.alarm_records;
+        let limit = self.settings().audit_retention as usize;
+        if !self.state.has(Feature::BoundedAlarms) || alarms.len() < limit / 2 {
+            return true;
+        }
+
+        let is_of_caller = |number: &u64| {
+            let earlier = self.state.audit[number].by.as_ref();
+            earlier.map(|by| (&by.who, &by.from)) == by.map(|by| (&by.who, &by.from))
+        };
+        let oldest = self.oldest_record(Trail::Security);
+        let replaces_alarm = oldest.is_some_and(|record| record.event.is_alarm());
+        (alarms.len() < limit || replaces_alarm) && !alarms.iter().rev().any(is_of_caller)
     }
 
     /// Adds a record to one chain, and removes records that are too old or too many from both.
@@ -277,22 +301,17 @@ impl Tx<'_> {
     /// the maximum age.
     fn drop_old(&mut self, trail: Trail) {
         let settings = self.settings();
-        let max_records = match trail {
-            Trail::Security => settings.audit_retention,
-            Trail::Routine => settings.audit_routine_retention,
-        };
 
         // After a jump of the clock, records may be younger than their dates suggest.
         let uncertainty = self.state.meta.clock_changes.date_uncertainty();
         let max_age = Duration::from_millis(settings.audit_max_age_ms) + uncertainty;
 
         for _ in 0..DROPS_MAX {
-            let count = self.state.audit_numbers(trail).len();
             let Some(oldest) = self.oldest_record(trail).cloned() else {
                 return;
             };
             let is_old = oldest.at + max_age < self.date();
-            if count <= max_records as usize && !is_old {
+            if !is_old && !self.is_surplus(&oldest) {
                 return;
             }
 
@@ -312,6 +331,21 @@ impl Tx<'_> {
                 Trail::Routine => self.state.meta.routine_anchor = anchor,
             }
             self.touched.insert(Key::Audit(oldest.number));
+        }
+    }
+
+    /// Whether the `oldest` record of a chain has to make room for newer ones.
+    fn is_surplus(&self, oldest: &AuditRecord) -> bool {
+        let settings = self.settings();
+        let count = self.state.audit_numbers(oldest.trail).len();
+        let limit = settings.audit_retention as usize;
+        match oldest.trail {
+            Trail::Routine => count > settings.audit_routine_retention as usize,
+            Trail::Security if self.state.has(Feature::BoundedAlarms) => {
+                let alarms = self.state.alarm_records.len();
+                count - alarms > limit || (alarms > limit && oldest.event.is_alarm())
+            }
+            Trail::Security => count > limit,
         }
     }
 }

@@ -10,6 +10,7 @@ use std::time::Duration;
 use super::provider::check_count;
 use super::{Tx, changed, check_version, cloned, connector};
 use crate::attachment::Attachment;
+use crate::audit::TWO_HOLDERS;
 use crate::cluster_ca::sha256;
 use crate::command::{
     AddSigningKey, AttachProvider, CreateSandbox, DeleteSandbox, DetachProvider, Done, Kind,
@@ -215,7 +216,7 @@ impl Tx<'_> {
 
         self.audit_sandbox("renew-sandbox-token", &sandbox);
         if is_shared {
-            self.audit_sandbox("two-holders-of-a-sandbox-token", &sandbox);
+            self.audit_sandbox(TWO_HOLDERS, &sandbox);
         }
         self.put_sandbox(sandbox);
         changed(is_shared)

@@ -33,6 +33,9 @@ pub const REFUSED_MAX: usize = 32;
 /// Maximum number of groups of reads in one command.
 pub const READS_MAX: usize = 256;
 
+/// The `command` of the record that reports a copied sandbox token.
+pub(crate) const TWO_HOLDERS: &str = "two-holders-of-a-sandbox-token";
+
 /// Prefix of the hashed data.
 const PREFIX: &[u8] = b"evermint/audit/1";
 
@@ -234,6 +237,15 @@ pub enum MintEnd {
     Abandoned,
     /// The refresh was reconfigured before the result arrived.
     Voided,
+}
+
+impl AuditEvent {
+    /// Whether it is an *alarm*: a security event that a caller without any role can cause again
+    /// and again.
+    pub(crate) fn is_alarm(&self) -> bool {
+        matches!(self, Self::Refused(_))
+            || matches!(self, Self::Change { command, .. } if command == TWO_HOLDERS)
+    }
 }
 
 impl AuditRecord {

@@ -190,6 +190,7 @@ pub fn sealed_outside_credentials(state: &State) -> impl Iterator<Item = (Place,
         spent: _,
         security_records: _,
         routine_records: _,
+        alarm_records: _,
     } = state;
 
     let issuer_keys = issuer.iter().flat_map(|issuer| &issuer.keys);

@@ -114,6 +114,8 @@ pub struct State {
     pub(crate) spent: SpentIndex,
     pub(crate) security_records: OrdSet<u64>,
     pub(crate) routine_records: OrdSet<u64>,
+    /// The security records that are [alarms](crate::audit::AuditEvent::is_alarm).
+    pub(crate) alarm_records: OrdSet<u64>,
 }
 
 /// Position, clock, counters and settings.
@@ -454,11 +456,15 @@ impl State {
 
     pub(crate) fn put_audit(&mut self, record: AuditRecord) {
         self.audit_numbers_mut(record.trail).insert(record.number);
+        if record.trail == Trail::Security && record.event.is_alarm() {
+            self.alarm_records.insert(record.number);
+        }
         self.audit.insert(record.number, Arc::new(record));
     }
 
     pub(crate) fn remove_audit(&mut self, record: &AuditRecord) {
         self.audit_numbers_mut(record.trail).remove(&record.number);
+        self.alarm_records.remove(&record.number);
         self.audit.remove(&record.number);
     }
 

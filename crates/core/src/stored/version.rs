@@ -185,11 +185,13 @@ pub enum Feature {
     TightenedAttachments,
     /// Storing a user's key is a routine record of the audit trail.
     RoutineUserKeys,
+    /// Refused calls and copied sandbox tokens displace no other security record.
+    BoundedAlarms,
     /// An Azure endpoint that is stored as the name of its resource keeps its cloud.
     AzureClouds,
     /// A change of a connector reaches its connections in batches.
     BatchedReschedules,
-    /// Providers and credentials are stored and sent in compressed groups.
+    /// Records are stored and sent in compressed groups.
     PackedRecords,
     /// Gateways tell the owner of a credential which readers are still waiting for it.
     AnnouncedReaders,
@@ -257,6 +259,7 @@ impl Feature {
             | Self::WholeAccountIds
             | Self::TightenedAttachments => LEVEL_10,
             Self::RoutineUserKeys
+            | Self::BoundedAlarms
             | Self::AzureClouds
             | Self::BatchedReschedules
             | Self::PackedRecords

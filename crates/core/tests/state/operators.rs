@@ -585,6 +585,83 @@ fn mints_that_fail_again_and_again_push_out_no_security_event() {
     assert_eq!(events(&w.state), events(&before));
 }
 
+/// A world that keeps 100 records of each kind.
+fn world_with_short_trail() -> World {
+    let mut w = world();
+    w.done(Command::ChangeSettings(ChangeSettings {
+        changes: BTreeMap::from(
+            ["audit_retention", "audit_routine_retention"].map(|s| (s.to_owned(), 100)),
+        ),
+    }));
+    w
+}
+
+/// Records a refused call, and returns the chain that has got it.
+fn refuse(w: &mut World, who: &str) -> Trail {
+    let by = Origin {
+        who: who.to_owned(),
+        name: String::new(),
+        from: "10.0.0.1".to_owned(),
+        replica: REPLICA,
+    };
+    let refused = RefusedCalls {
+        method: "/m".to_owned(),
+        reason: "denied".to_owned(),
+        count: 1,
+        since: START,
+    };
+    let calls = vec![(by, refused)];
+    w.done(Command::RecordDeniedCalls(RecordDeniedCalls { calls }));
+    w.state.audit.get_max().unwrap().1.trail
+}
+
+#[test]
+fn refused_calls_and_copied_tokens_push_out_no_other_security_record() {
+    let mut w = world_with_short_trail();
+    w.done(create_sandbox(1, &[]));
+    for id in 100..200 {
+        w.done(create_provider(id, &format!("p{id}")));
+    }
+    let changes = w.state.audit_numbers(Trail::Security).clone();
+    assert_eq!(changes.len(), 100);
+
+    // Each task is refused, and renews two copies of its token.
+    for task in 0..300 {
+        refuse(&mut w, &format!("sandbox:{task}"));
+        let id = |n| SandboxTokenId(u128::from(task) * 10 + n);
+        for (old, new) in [(1, 2), (1, 3), (2, 4)] {
+            w.done(Command::RecordRenewal(RecordRenewal {
+                sandbox: SandboxId(1),
+                renewal: Renewal {
+                    issued: CalendarMs(task),
+                    old: id(old),
+                    new: id(new),
+                },
+            }));
+        }
+    }
+    let kept = w.state.audit_numbers(Trail::Security);
+    assert!(changes.is_subset(kept));
+    assert_eq!(kept.len(), 200);
+
+    // Refusals leave with the changes around them, and so make room for new ones.
+    assert_eq!(refuse(&mut w, "late"), Trail::Routine);
+    for id in 200..301 {
+        w.done(create_provider(id, &format!("p{id}")));
+    }
+    assert_eq!(w.state.audit_numbers(Trail::Security).len(), 100);
+    assert_eq!(refuse(&mut w, "late"), Trail::Security);
+}
+
+#[test]
+fn a_caller_who_keeps_failing_leaves_room_for_the_refusals_of_others() {
+    let mut w = world_with_short_trail();
+    let trails = Vec::from_iter((0..200).map(|_| refuse(&mut w, "stale")));
+    assert_eq!(trails[..50], [Trail::Security; 50]);
+    assert_eq!(trails[50..], [Trail::Routine; 150]);
+    assert_eq!(refuse(&mut w, "intruder"), Trail::Security);
+}
+
 #[test]
 fn refused_calls_are_recorded_with_their_callers_and_in_bounds() {
     let mut world = World::new(ReplayPolicy::Strict);

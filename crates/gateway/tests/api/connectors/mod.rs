@@ -7,6 +7,7 @@ mod grants;
 mod links;
 mod management;
 mod pages;
+mod repeated;
 mod tenants;
 mod tokens;
 mod user_keys;

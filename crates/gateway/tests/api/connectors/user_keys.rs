@@ -514,38 +514,46 @@ async fn a_server_setting_that_no_call_would_reach_is_refused() {
         "{error}"
     );
     done(create(json!({name: url, "base_url": url})).await);
+
+    let removal = json!({"delete_config": ["base_url"]});
+    let removed = p.world.admin(Method::PATCH, "/v1/connectors/own", removal);
+    refused(removed.await, 400, "invalid-argument");
 }
 
+/// Release 0.1.9 accepted such a connector.
 #[tokio::test]
-async fn nothing_that_a_backend_a_task_or_a_user_repeats_is_a_security_record() {
-    let p = Product::start().await;
-    let newest = || p.world.harness.cluster.committed().meta.audit_head.number;
-    let before = newest();
+async fn a_base_url_repairs_a_connector_whose_keys_reach_no_host_only_at_its_server() {
+    use evermint_core::command::{Command, UpdateConnector};
 
-    let attachment = json!({"attachment": {"provider": "llm", "deny_rules": ["* /**"]}});
-    let task = json!({"name": "task", "user": "bob", "providers": ["keys"], "ttl_ms": 3_600_000});
-    #[rustfmt::skip]
-    let calls = [
-        (Method::PUT, "/v1/connectors/keys/connections/bob", json!({"key": "live-first"})),
-        (Method::PUT, "/v1/connectors/keys/connections/bob", json!({"key": "live-second"})),
-        (Method::POST, "/v1/connectors/calendar/links", json!({"user": "bob"})),
-        (Method::POST, "/v1/sandboxes", task),
-        (Method::POST, "/v1/sandboxes/task:attach", json!({"provider": "llm"})),
-        (Method::POST, "/v1/sandboxes/task:setAttachment", attachment),
-        (Method::POST, "/v1/sandboxes/task/secret", json!({})),
-        (Method::POST, "/v1/sandboxes/task:detach", json!({"provider": "llm"})),
-        (Method::DELETE, "/v1/sandboxes/task", Value::Null),
-        (Method::DELETE, "/v1/connectors/keys/connections/bob", Value::Null),
-        (Method::DELETE, "/v1/connectors/calendar/connections/ann", Value::Null),
-    ];
-    for (method, path, body) in calls {
-        done(p.call(method.clone(), path, body).await);
-        assert_eq!(newest(), before, "{method} {path}");
+    let p = Product::start().await;
+    let (url, cluster) = ("https://llm.corp.example/v1", &p.world.harness.cluster);
+    let state = cluster.committed();
+    let stored = state.connectors().find(|c| c.takes_user_keys()).unwrap();
+    let as_released = cluster.apply(Command::UpdateConnector(Box::new(UpdateConnector {
+        id: stored.id,
+        expected_version: stored.version,
+        config: strings(&[("server.OPENAI_API_KEY", url)]),
+        connector: stored.connector.as_deref().unwrap().clone(),
+        template: None,
+        resume: false,
+    })));
+    as_released.outcome.unwrap();
+    p.start_task("ann").await;
+    assert_eq!(p.hosts_of_task("ann").await, [].into());
+
+    let update = async |body: Value| p.world.admin(Method::PATCH, KEYS, body).await;
+    for elsewhere in [
+        json!({"config": {"base_url": "https://other.example/v1"}}),
+        json!({"config": {"base_url": "https://api.openai.com/v1"}}),
+        json!({"delete_config": ["server.OPENAI_API_KEY"]}),
+    ] {
+        refused(update(elsewhere).await, 409, "failed-precondition");
     }
 
-    done(p.world.connect("eve", "code-of-eve").await);
-    p.world.token("eve").await;
-    assert_eq!(newest(), before, "a login");
+    done(update(json!({"config": {"base_url": url}})).await);
+    let hosts = p.hosts_of_task("ann").await;
+    assert_eq!(hosts, ["llm.corp.example".to_owned()].into());
+    assert_eq!(p.key_of_task("ann").await.unwrap(), "live-key-of-ann");
 }
 
 #[tokio::test]
