@@ -9,9 +9,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use evermint_core::credential::Credential;
 use evermint_core::id::CredentialId;
 use evermint_core::port::{Clock, Minter, Proposer, StateView};
-use evermint_core::priority::Rank;
+use evermint_core::priority::{Priority, Rank};
 use evermint_core::state::State;
 use evermint_core::time::MonoMs;
+use evermint_failpoint::{Defect, has_defect};
 use evermint_protocol::journal::JournalEntry;
 use evermint_protocol::owner::{Facts, Identity, Now};
 use evermint_protocol::recovery;
@@ -105,6 +106,9 @@ impl AppState {
     /// The priority of the next mint by the actor of `id`. That mint is for `subject`: the actor's
     /// own credential, or one that borrows its ticket.
     pub(crate) fn rank(&self, id: &CredentialId, subject: &Credential) -> Rank {
+        if has_defect(Defect::IgnoresReaders) {
+            return Priority::Scheduled.into();
+        }
         let announced_at = self.readers.announced_at(id);
         subject.rank(&self.view.state(), announced_at, self.view.now())
     }

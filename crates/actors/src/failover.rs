@@ -12,6 +12,7 @@ use evermint_core::command::{Command, PassCredential};
 use evermint_core::failover;
 use evermint_core::id::CredentialId;
 use evermint_core::priority::Priority;
+use evermint_failpoint::{Defect, has_defect};
 use futures::FutureExt as _;
 use tokio::time::sleep;
 
@@ -87,7 +88,9 @@ async fn offer(app: &AppState, id: &CredentialId, priority: Priority) {
             app.minter.probe_now(due)
         });
     };
-    line.turn(is_urgent, probe).await;
+    if !has_defect(Defect::OffersWithoutEvidence) {
+        line.turn(is_urgent, probe).await;
+    }
 
     // The line can be minutes long, so the issuer may have recovered in the meantime.
     let is_still_down = watch_breaker().is_some_and(|outage| outage.now_or_never().is_some());

@@ -43,6 +43,10 @@ pub enum Defect {
     NoTicketFencing,
     /// A replica sends the result of a mint only to the leader that its own Raft knows.
     ResultsNeedOwnRaft,
+    /// Mints are queued as if each of their readers were still waiting.
+    IgnoresReaders,
+    /// Waiting credentials are passed on although no replica can mint.
+    OffersWithoutEvidence,
     /// After three cut streams, a client polls slowly for minutes, whenever its tokens expire.
     PollsSlowly,
     /// A client keeps its stream from a replica that has no leader.
