@@ -367,6 +367,8 @@ async fn dispatch(cli: Cli) -> Result<ExitCode> {
         }
     };
 
+    hints::set_form(client.output);
+
     // The agent only deletes its own sandbox, and shares the terminal with a program.
     client.reports_cluster = !matches!(command, TopCommand::Agent(_));
 
@@ -397,7 +399,7 @@ async fn dispatch(cli: Cli) -> Result<ExitCode> {
         TopCommand::Apply(args) => return Box::pin(args.run(&context()?)).await,
         TopCommand::Diff(args) => return Box::pin(args.run(&context()?)).await,
         TopCommand::Export(args) => apply::export::export(args, &context()?).await?,
-        TopCommand::Agent(command) => return Box::pin(command.run(&client)).await,
+        TopCommand::Agent(command) => return Box::pin(command.run(&client, &given)).await,
         TopCommand::Credential(command) => return Box::pin(command.run(&client)).await,
         TopCommand::Integrate(args) => args.run(&client).await?,
         TopCommand::Cluster(command) => Box::pin(command.run(&client)).await?,

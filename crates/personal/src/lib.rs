@@ -221,12 +221,17 @@ fn report(
         "directory": replica.path.display().to_string(),
     });
 
-    out.show_as(&result, |page| {
+    out.show_short_as(&result, |page| {
         page.line(format!("local replica {outcome}"));
-        for field in ["gateway", "console", "context", "directory"] {
-            if let Some(value) = result[field].as_str() {
-                page.line(format!("{field:<10} {value}"));
+        page.details(|page| {
+            for field in ["gateway", "console", "context", "directory"] {
+                if let Some(value) = result[field].as_str() {
+                    page.line(format!("{field:<10} {value}"));
+                }
             }
+        });
+        if let Some(console) = result["console"].as_str() {
+            page.summary(format!("its console is at {console}"));
         }
     })?;
 

@@ -100,8 +100,8 @@ impl Visit for Parts {
         match field.name() {
             "message" => self.message = value,
             "cause" => self.cause = value,
-            // The code says what the cause says, for programs.
-            "reason" => {}
+            // These are for programs, and for matching the line with a replica's log.
+            "reason" | "generation" => {}
             name => {
                 let _ = write!(self.others, " {name}={value}");
             }

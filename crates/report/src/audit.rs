@@ -4,7 +4,7 @@ use evermint_proto::v1;
 use evermint_proto::v1::audit_record::Event;
 use evermint_proto::v1::mint_event::End;
 
-use crate::page::{Cell, Tone, absolute};
+use crate::page::{Cell, Form, Page, Row, Tone, absolute};
 use crate::words::{name, text_or};
 
 /// The name of a credential. If its provider was deleted, `provider` is empty, and the id is shown
@@ -49,6 +49,38 @@ pub fn kept_period(oldest: u64, kept_since: [Option<u64>; 2]) -> String {
     format!(
         "security records since {security} and routine records since {routine}; older ones were dropped"
     )
+}
+
+/// The row for one record. The short form leaves out what only matters in a cluster, so that the
+/// names fit the terminal.
+pub fn row(record: &v1::AuditRecord, page: &Page) -> Row {
+    let is_short = page.form() == Form::Short;
+    let (mut event, object, mut result) = summary(record);
+    if is_short && let Some(Event::Mint(mint)) = &record.event {
+        event = format!("mint ({})", name(mint.reason()));
+        if mint.end() == End::Committed {
+            result = Cell::new("minted", result.tone());
+        }
+    }
+
+    let at = if is_short {
+        page.when(record.at_ms)
+    } else {
+        absolute(record.at_ms)
+    };
+    let caller = match &record.by {
+        Some(by) if is_short || by.from.is_empty() => caller(&by.who, &by.name).into(),
+        Some(by) => format!("{} from {}", caller(&by.who, &by.name), by.from).into(),
+        None => Cell::none(),
+    };
+    vec![
+        ("POSITION", page.detail(record.position)),
+        ("AT", at.into()),
+        ("CALLER", caller),
+        ("EVENT", event.into()),
+        ("OBJECT", object.into()),
+        ("RESULT", result),
+    ]
 }
 
 /// The event, its object and its result.

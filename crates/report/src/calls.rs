@@ -38,7 +38,10 @@ pub fn row(call: &v1::Call, page: &Page) -> Row {
             "PROVIDER",
             has_token.then_some(call.provider.as_str()).into(),
         ),
-        ("GENERATION", has_token.then_some(call.generation).into()),
+        (
+            "GENERATION",
+            page.detail(has_token.then_some(call.generation)),
+        ),
         ("METHOD", call.method.as_str().into()),
         ("HOST", call.host.as_str().into()),
         (
@@ -66,8 +69,12 @@ pub fn row(call: &v1::Call, page: &Page) -> Row {
 }
 
 /// The totals of one provider.
-pub fn totals_row(totals: &v1::CallTotals, _: &Page) -> Row {
+pub fn totals_row(totals: &v1::CallTotals, page: &Page) -> Row {
     let tokens = |count: fn(&v1::TokenUsage) -> u64| Cell::from(totals.usage.as_ref().map(count));
+    let incomplete = match totals.usage_incomplete {
+        0 => page.detail(0),
+        calls => calls.into(),
+    };
     vec![
         (
             "PROVIDER",
@@ -82,7 +89,7 @@ pub fn totals_row(totals: &v1::CallTotals, _: &Page) -> Row {
         ("OUTPUT TOKENS", tokens(|usage| usage.output_tokens)),
         ("CACHE READ", tokens(|usage| usage.cache_read_tokens)),
         ("CACHE WRITE", tokens(|usage| usage.cache_write_tokens)),
-        ("USAGE INCOMPLETE", totals.usage_incomplete.into()),
+        ("USAGE INCOMPLETE", incomplete),
     ]
 }
 

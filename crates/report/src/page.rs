@@ -3,6 +3,7 @@
 //!
 //! A [`Page`] only collects the text, so tests need no terminal.
 
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::io::IsTerminal;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -119,6 +120,14 @@ fn cells(row: Row) -> Vec<Cell> {
     row.into_iter().map(|(_, cell)| cell).collect()
 }
 
+fn remove_empty_columns(rows: &mut [Row]) {
+    let filled = rows.iter().flatten().filter(|(_, c)| *c != Cell::none());
+    let titles = BTreeSet::from_iter(filled.map(|(title, _)| *title));
+    for row in rows {
+        row.retain(|(title, _)| titles.contains(title));
+    }
+}
+
 /// The format of a page.
 #[derive(Clone, Copy, Debug)]
 pub struct Style {
@@ -214,6 +223,23 @@ impl Page {
         }
     }
 
+    /// A cell that is empty in the short form, which leaves out its column or its field.
+    pub fn detail(&self, cell: impl Into<Cell>) -> Cell {
+        if self.form == Form::Short {
+            Cell::none()
+        } else {
+            cell.into()
+        }
+    }
+
+    /// Like [`fields`](Self::fields), but the short form leaves out the empty ones.
+    pub fn filled_fields(&mut self, mut fields: Row) {
+        if self.form == Form::Short {
+            fields.retain(|(_, cell)| *cell != Cell::none());
+        }
+        self.fields(&fields);
+    }
+
     /// Sets the time to which relative times are relative, usually the cluster clock.
     pub fn set_now(&mut self, now_ms: u64) {
         self.now_ms = now_ms;
@@ -243,14 +269,18 @@ impl Page {
     }
 
     /// Adds a table that fits the terminal, with one row for each item, or the text `empty` if
-    /// there are none.
+    /// there are none. The short form has no column that is empty in every row.
     pub fn table<T>(
         &mut self,
         items: impl IntoIterator<Item = T>,
         empty: &str,
         row: impl Fn(T, &Self) -> Row,
     ) {
-        let rows: Vec<Row> = items.into_iter().map(|item| row(item, self)).collect();
+        let mut rows: Vec<Row> = items.into_iter().map(|item| row(item, self)).collect();
+        if self.form == Form::Short {
+            remove_empty_columns(&mut rows);
+        }
+
         let Some(first) = rows.first() else {
             return self.line(Cell::new(empty, Tone::Dim));
         };
@@ -447,6 +477,28 @@ mod tests {
             page.line("done");
             page.details(|page| page.line("detail"));
             page.summary("summary");
+            assert_eq!(page.text(), expected, "{form:?}");
+        }
+    }
+
+    #[test]
+    fn only_the_short_form_leaves_out_details_and_empty_columns() {
+        for (form, expected) in [
+            (
+                Form::Full,
+                "NAME  ID  RULE\na     7   -\nname  a\nid    7\n",
+            ),
+            (Form::Short, "NAME\na\nname  a\n"),
+        ] {
+            let mut page = page(None, false).in_form(form);
+            page.table(["a"], "", |name, page| {
+                vec![
+                    ("NAME", name.into()),
+                    ("ID", page.detail(7)),
+                    ("RULE", Cell::none()),
+                ]
+            });
+            page.filled_fields(vec![("name", "a".into()), ("id", page.detail(7))]);
             assert_eq!(page.text(), expected, "{form:?}");
         }
     }

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Mutex, OnceLock, PoisonError};
 
 use evermint_client::Call;
+use evermint_environment::DECISIONS;
 
 /// The most lines at the end of a run.
 pub const FINDINGS_MAX: usize = 3;
@@ -191,6 +192,8 @@ impl Findings {
             return self.called_hosts();
         } else if is_isolated {
             "no call reached the agent; --isolate hides what --read, --write, --env or --allow-local do not name"
+        } else if tracing::enabled!(target: DECISIONS, tracing::Level::DEBUG) {
+            "no call reached the agent"
         } else {
             "no call reached the agent (-v lists possible causes)"
         };

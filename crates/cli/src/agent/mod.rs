@@ -18,6 +18,7 @@ use clap::Subcommand;
 use evermint_process::memory;
 
 use crate::common::gateways::ClientArgs;
+use crate::context::GivenOptions;
 
 /// Commands about the agent.
 #[derive(Debug, Subcommand)]
@@ -41,11 +42,11 @@ pub enum AgentCommand {
 
 impl AgentCommand {
     /// Runs an agent, or a command with its own agent.
-    pub async fn run(self, client: &ClientArgs) -> Result<ExitCode> {
+    pub async fn run(self, client: &ClientArgs, given: &GivenOptions) -> Result<ExitCode> {
         memory::protect()?;
         match self {
             Self::Serve(args) => return args.run(client).await,
-            Self::Run(args) => return args.run(client).await,
+            Self::Run(args) => return args.run(client, given).await,
             Self::Env(args) => args.run(client).await?,
             Self::Init(args) => args.run(client)?,
             Self::Enter(args) => args.run()?,

@@ -24,6 +24,7 @@ use super::{isolation, login, task_sandbox};
 use crate::common::gateways::ClientArgs;
 use crate::common::hints::{self, hint};
 use crate::common::prompt::is_interactive;
+use crate::context::GivenOptions;
 
 pub(super) const HELP: &str = "\
 Starts an agent on free ports, waits for the sandbox's bundle (--ready-timeout), and starts COMMAND.
@@ -108,12 +109,13 @@ impl Ending {
 }
 
 impl AgentRunArgs {
-    pub(super) async fn run(self, client: &ClientArgs) -> Result<ExitCode> {
+    pub(super) async fn run(self, client: &ClientArgs, given: &GivenOptions) -> Result<ExitCode> {
         let mut filter = self.args.log_filter.as_deref().unwrap_or("warn").to_owned();
         if self.verbose {
             filter = format!("{filter},{DECISIONS}=debug");
         }
-        let may_shorten = self.args.log_filter.is_none();
+        // Whoever asks for a log gets it in full, at a terminal too.
+        let may_shorten = !given.is_flag("log_filter") && !given.is_flag("log_format");
         let held_lines = log_beside_program(self.args.log_format, &filter, may_shorten)?;
         let mut signals = Signals::listen().context("cannot listen for signals")?;
         let ending = self.run_in_chosen_sandbox(client, &mut signals).await?;

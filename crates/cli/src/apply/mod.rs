@@ -2,11 +2,13 @@
 //!
 //! A run of `apply` has four steps. It reads the files (`files`), lets the cluster check every
 //! object in a dry run (`send`), applies the changes, and with `--prune` deletes what the files no
-//! longer declare (`prune`). `diff` stops after the dry run.
+//! longer declare (`prune`). `diff` stops after the dry run. Both report the effects of the whole
+//! run on keys and routes (`comparison`).
 //!
 //! The cluster records the *set* of each applied object: a name for the files that manage it.
 //! `--prune` deletes only objects of the same set.
 
+mod comparison;
 mod conflicts;
 pub mod export;
 mod files;
@@ -17,7 +19,6 @@ mod schema;
 mod schema_types;
 mod secrets;
 mod send;
-mod stopped_routes;
 mod view;
 mod wait;
 
@@ -131,16 +132,15 @@ impl DiffArgs {
 
     async fn compare(&self, client: &ClientContext) -> Result<Report> {
         let (files, set, pruning) = self.prepare(client).await?;
-        let mut plan = Sender {
+        let sender = Sender {
             files: &files,
             set: &set,
             adopt: self.adopt,
             check: false,
             client,
-        }
-        .plan()
-        .await?;
-        stopped_routes::drop_settled(&mut plan, &files, &pruning.obsolete);
+        };
+        let mut plan = sender.plan().await?;
+        let destinations = comparison::compare(&sender, &mut plan, &pruning).await?;
 
         let mut changes: Vec<_> = plan
             .iter()
@@ -154,6 +154,9 @@ impl DiffArgs {
                 .keys()
                 .map(|name| describe_deletion(name, &obsolete)),
         );
+        if let Some(destinations) = destinations {
+            destinations.show_in(&mut changes);
+        }
 
         Ok(Report {
             set,
@@ -185,7 +188,7 @@ impl ApplyArgs {
             client,
         };
         let mut plan = sender.plan().await?;
-        stopped_routes::drop_settled(&mut plan, &files, &pruning.obsolete);
+        let destinations = comparison::compare(&sender, &mut plan, &pruning).await?;
 
         let inputs = client.inputs.clone().with(&files.inputs);
         let outputs = conflicts::secret_files(&files, &plan, &inputs)
@@ -214,6 +217,13 @@ impl ApplyArgs {
                 changes.push(describe_deletion(name, &obsolete))
             })
             .await;
+        }
+
+        // A run that has stopped halfway has had only the effects of its single steps.
+        if result.is_ok()
+            && let Some(destinations) = destinations
+        {
+            destinations.show_in(&mut changes);
         }
 
         let unchanged = plan.values().filter(|result| !is_change(result)).count();

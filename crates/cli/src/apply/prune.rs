@@ -28,6 +28,8 @@ type Stored = BTreeMap<ObjectName, v1::ExportedResource>;
 #[derive(Default)]
 pub(super) struct Pruning {
     pub(super) obsolete: Obsolete,
+    /// The obsolete routes whose provider stays, each with the name of that provider.
+    pub(super) routes: Vec<(ObjectName, String)>,
     /// Warnings about the objects that are outside the workspaces of this run.
     pub(super) left_alone: Vec<String>,
 }
@@ -82,8 +84,20 @@ pub(super) async fn plan(files: &Files, set: &str, client: &ClientContext) -> Re
     note_objects_without_set(files, set, &stored, &renamed);
     Ok(Pruning {
         left_alone: left_alone_warnings(files, set, &stored, &obsolete, &renamed),
+        routes: routes_of_kept_providers(&stored, &obsolete),
         obsolete,
     })
+}
+
+fn routes_of_kept_providers(stored: &Stored, obsolete: &Obsolete) -> Vec<(ObjectName, String)> {
+    let routes = obsolete.keys().filter_map(|name| {
+        let resource = stored[name].resource.as_ref()?;
+        let provider = resource.route.as_ref()?.provider.clone();
+        let sources = name.sources(resource);
+        let stays = !sources.iter().any(|source| obsolete.contains_key(source));
+        stays.then(|| (name.clone(), provider))
+    });
+    routes.collect()
 }
 
 /// Why the obsolete objects must not be deleted; empty if they may.

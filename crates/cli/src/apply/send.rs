@@ -17,11 +17,11 @@ use crate::common::prompt::ProgressLine;
 use crate::common::release::{require_current_replica, require_level};
 
 /// The most objects in one call, including the dependencies that a dry run repeats.
-const BATCH_MAX: usize = 250;
+pub(super) const BATCH_MAX: usize = 250;
 /// The most routes that go into the call of their provider, so that it fits the limit of the API.
 const JOINED_ROUTES_MAX: usize = 700;
 /// Bytes of one call, well below the limit of the API.
-const BATCH_BYTES_MAX: usize = 1 << 20;
+pub(super) const BATCH_BYTES_MAX: usize = 1 << 20;
 /// How long objects are sent again while the cluster has no leader.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
@@ -95,7 +95,7 @@ impl<'f> Sender<'f> {
 
             // A dry run stores nothing, so each call has to repeat the changed objects that its own
             // objects depend on.
-            let mut batch = self.changed_profiles(first, &results);
+            let mut batch = Self::changed_profiles(&first.workspace, &results);
             let mut bytes = 0;
             while let Some(name) = pending.pop_if(|name| {
                 can_share_call(first, name) && batch.len() < BATCH_MAX && bytes < BATCH_BYTES_MAX
@@ -136,7 +136,7 @@ impl<'f> Sender<'f> {
 
     /// The routes that are sent with each provider. The cluster commits them together, so that it
     /// never has a new key with an old address, or the reverse.
-    fn routes_by_provider(&self) -> BTreeMap<ObjectName, Vec<&'f ObjectName>> {
+    pub(super) fn routes_by_provider(&self) -> BTreeMap<ObjectName, Vec<&'f ObjectName>> {
         let mut routes: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for (name, declared) in &self.files.objects {
             if name.kind != Kind::Route {
@@ -153,15 +153,14 @@ impl<'f> Sender<'f> {
         routes
     }
 
-    /// The new or changed profiles that `object` may use.
-    fn changed_profiles(
-        &self,
-        object: &ObjectName,
+    /// The new or changed profiles that the objects of a workspace may use.
+    pub(super) fn changed_profiles(
+        workspace: &str,
         results: &Results<'f>,
     ) -> BTreeSet<&'f ObjectName> {
         let is_needed = |name: &ObjectName| {
             name.kind == Kind::PlatformProfile
-                || (name.kind == Kind::Profile && name.workspace == object.workspace)
+                || (name.kind == Kind::Profile && name.workspace == workspace)
         };
         let changed = results
             .iter()
@@ -198,8 +197,7 @@ impl<'f> Sender<'f> {
             .collect();
         let (total, mut line) = (pending.len(), ProgressLine::default());
         let routes = self.routes_by_provider();
-        let replaced = plan.values().flat_map(|result| &result.replaced_keys);
-        let replaced = Vec::from_iter(replaced.cloned());
+        let replaced = Self::replaced_keys(plan);
         while let Some(first) = pending.last().copied() {
             line.bar("applying", total - pending.len(), total);
 
@@ -243,6 +241,40 @@ impl<'f> Sender<'f> {
         Ok(())
     }
 
+    /// The stored credentials that a plan gives another value, or removes.
+    pub(super) fn replaced_keys(plan: &Results<'_>) -> Vec<String> {
+        let replaced = plan.values().flat_map(|result| &result.replaced_keys);
+        replaced.cloned().collect()
+    }
+
+    /// The bytes that `objects` take in a call.
+    pub(super) fn size(&self, objects: &BTreeSet<&ObjectName>) -> usize {
+        let declared = objects.iter().map(|name| &self.files.objects[*name]);
+        declared.map(|declared| declared.encoded.len()).sum()
+    }
+
+    /// The request that applies `batch`.
+    pub(super) fn request(
+        &self,
+        workspace: &str,
+        batch: &[&ObjectName],
+    ) -> v1::ApplyResourcesRequest {
+        let profiles = self.files.objects.keys().filter(|name| {
+            name.kind == Kind::PlatformProfile
+                || (name.kind == Kind::Profile && name.workspace == workspace)
+        });
+        let declared = batch.iter().map(|name| &self.files.objects[*name]);
+        v1::ApplyResourcesRequest {
+            workspace: workspace.to_owned(),
+            resources: declared.map(|declared| declared.resource()).collect(),
+            set: self.set.to_owned(),
+            adopt: self.adopt,
+            check: self.check,
+            declared_profiles: profiles.map(|name| name.name.clone()).collect(),
+            ..Default::default()
+        }
+    }
+
     fn problems(&self, results: &Results<'f>) -> Vec<String> {
         let problems = results
             .iter()
@@ -278,26 +310,13 @@ impl<'f> Sender<'f> {
             .map(|name| name.workspace.as_str())
             .find(|w| !w.is_empty());
         let workspace = workspace.unwrap_or(&self.client.workspace).to_owned();
-        let profiles = self.files.objects.keys().filter(|name| {
-            name.kind == Kind::PlatformProfile
-                || (name.kind == Kind::Profile && name.workspace == workspace)
-        });
-        let declared_profiles = Vec::from_iter(profiles.map(|name| name.name.clone()));
 
         let (mut results, deadline) = (Results::new(), Instant::now() + RETRY_TIMEOUT);
         loop {
             let request = v1::ApplyResourcesRequest {
-                workspace: workspace.clone(),
-                resources: batch
-                    .iter()
-                    .map(|name| self.files.objects[*name].resource())
-                    .collect(),
-                set: self.set.to_owned(),
                 dry_run: dry_run.is_some(),
-                adopt: self.adopt,
-                check: self.check,
                 replaced_keys: replaced_keys.to_vec(),
-                declared_profiles: declared_profiles.clone(),
+                ..self.request(&workspace, &batch)
             };
             let answer = if request.dry_run {
                 self.client.gateways.read(request).await?

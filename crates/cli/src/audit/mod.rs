@@ -168,7 +168,7 @@ impl AuditListArgs {
                     .out
                     .say(&coverage::no_match(&request, &answer, client).await?);
             }
-            client.out.show(&answer)?;
+            client.out.show_short(&answer)?;
             let last = answer.records.last().map_or(0, |r| r.position);
             if !answer.more {
                 return Ok(());

@@ -1,28 +1,11 @@
 //! The output of `evermint audit`: a table row per record, and the result of a verification.
 
 use evermint_proto::v1;
-use evermint_report::audit::{caller, summary};
+use evermint_report::audit::row;
 use evermint_report::chain::{Chains, RecordChain, Restore};
-use evermint_report::page::{Cell, Page, Row, Tone, absolute};
+use evermint_report::page::{Cell, Page, Tone};
 
 use crate::common::out::Render;
-
-pub(crate) fn row(record: &v1::AuditRecord, _: &Page) -> Row {
-    let (event, object, result) = summary(record);
-    let caller = match &record.by {
-        Some(by) if by.from.is_empty() => caller(&by.who, &by.name).into(),
-        Some(by) => format!("{} from {}", caller(&by.who, &by.name), by.from).into(),
-        None => Cell::none(),
-    };
-    vec![
-        ("POSITION", record.position.into()),
-        ("AT", absolute(record.at_ms).into()),
-        ("CALLER", caller),
-        ("EVENT", event.into()),
-        ("OBJECT", object.into()),
-        ("RESULT", result),
-    ]
-}
 
 /// For `audit --follow`.
 impl Render for v1::AuditRecord {

@@ -322,7 +322,7 @@ async fn create(args: ClientCreateArgs, client: &ClientContext) -> Result<()> {
     client.out.say(&format!("client {} created", args.name))?;
     let stored = answer.client.as_ref().map(|c| c.labels.clone());
     let created = view_with_secret(file, answer.client, answer.secret, answer.position)?;
-    client.out.show(&created)?;
+    client.out.show_short(&created)?;
     labels::check_stored(stored.as_ref(), &wanted)
 }
 

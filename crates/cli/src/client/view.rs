@@ -5,7 +5,6 @@ use std::path::PathBuf;
 use evermint_proto::v1;
 use evermint_proto::v1::client::Login;
 use evermint_report::page::{Cell, Page, Row, absolute, span};
-use evermint_report::words::text_or;
 use serde::Serialize;
 
 use crate::common::out::Render;
@@ -132,26 +131,35 @@ impl Render for ClientView {
             fields.push(("client_secret", format!("in {}", path.display()).into()));
         }
         let min_lifetime = Some(client.min_lifetime_ms).filter(|ms| *ms > 0);
-        let expires = client.expires_at_ms.map_or("never".to_owned(), absolute);
+        let expires = match client.expires_at_ms {
+            Some(at) => absolute(at).into(),
+            None => page.detail("never"),
+        };
+        let networks = match client.networks.as_slice() {
+            [] => page.detail("all"),
+            networks => networks.join(", ").into(),
+        };
+        let auth_method = if self.client_secret.is_empty() {
+            auth_method_cell(client)
+        } else {
+            page.detail(auth_method_cell(client))
+        };
         fields.extend([
-            ("name", Cell::from(client.name.as_str())),
-            ("workspace", client.workspace.as_str().into()),
+            ("name", page.detail(client.name.as_str())),
+            ("workspace", page.detail(client.workspace.as_str())),
             ("may read", readable_cell(client, ", ")),
-            ("auth method", auth_method_cell(client)),
-            (
-                "networks",
-                text_or(&client.networks.join(", "), "all").into(),
-            ),
+            ("auth method", auth_method),
+            ("networks", networks),
             ("min lifetime", min_lifetime.map(span).into()),
-            ("expires", expires.into()),
-            ("created", absolute(client.created_at_ms).into()),
+            ("expires", expires),
+            ("created", page.detail(absolute(client.created_at_ms))),
         ]);
         for narrowing in &client.narrowings {
             let line = |(key, value)| format!("{}: {key}={value}", narrowing.provider);
             let lines = narrowing.narrow.iter().map(line);
             fields.extend(lines.map(|line| ("narrowed", Cell::from(line))));
         }
-        page.fields(&fields);
+        page.filled_fields(fields);
         if !self.client_secret.is_empty() {
             page.line("store the secret now: it is not shown again");
         }

@@ -126,7 +126,15 @@ async fn status(args: ClusterStatusArgs, client: &ClientContext) -> Result<()> {
     let status = report.status;
     let mut answer = serde_json::to_value(&status)?;
     answer["gateway"] = report.gateway.into();
-    client.out.show_as(&answer, |page| status.render(page))
+
+    // The details are there to find a fault, or to compare replicas.
+    if args.state_hash || status.leader.is_none() || status.tolerated_failures.is_none() {
+        client.out.show_as(&answer, |page| status.render(page))
+    } else {
+        client
+            .out
+            .show_short_as(&answer, |page| status.render(page))
+    }
 }
 
 /// Removes a replica, and repeats the request while the replica still has mints in flight.

@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 
 use evermint_proto::v1;
 use evermint_report::cluster::warnings;
-use evermint_report::page::{Cell, Page, Row, Tone, span};
+use evermint_report::page::{Cell, Form, Page, Row, Tone, span};
 use evermint_report::words::name;
 
 use crate::common::hints;
 use crate::common::out::Render;
 use crate::common::view::text_cell;
 
-fn replica_row(status: &v1::GetClusterStatusResponse, replica: &v1::Replica) -> Row {
+fn replica_row(status: &v1::GetClusterStatusResponse, replica: &v1::Replica, page: &Page) -> Row {
     let role = if status.leader == Some(replica.id) {
         Cell::new("leader", Tone::Good)
     } else if replica.voter {
@@ -23,7 +23,7 @@ fn replica_row(status: &v1::GetClusterStatusResponse, replica: &v1::Replica) -> 
     vec![
         ("REPLICA", replica.id.into()),
         ("ROLE", role),
-        ("SHARDS", u64::from(replica.shards).into()),
+        ("SHARDS", page.detail(u64::from(replica.shards))),
         ("LAG", replica.lag.into()),
         ("HEARTBEAT", heartbeat.into()),
         ("API", text_cell(&replica.api_address)),
@@ -72,48 +72,60 @@ fn tolerance(status: &v1::GetClusterStatusResponse) -> Cell {
     }
 }
 
+fn render_fields(status: &v1::GetClusterStatusResponse, page: &mut Page) {
+    let leader = match status.leader {
+        Some(id) => Cell::from(format!("replica {id}, term {}", status.term)),
+        None => Cell::new("none", Tone::Bad),
+    };
+    let staleness = match status.staleness_ms {
+        Some(ms) => page.detail(span(ms)),
+        None => Cell::new("unknown; no leader was reached yet", Tone::Bad),
+    };
+    let counts = status.counts.unwrap_or_default();
+
+    let answered_by = format!(
+        "replica {} ({}), evermint {}",
+        status.replica,
+        name(status.role()),
+        status.version
+    );
+    let log = format!(
+        "applied {} of {}, snapshot at {}",
+        status.applied_index, status.last_log_index, status.snapshot_index
+    );
+    let objects = format!(
+        "providers {}, credentials {} ({} minting), routes {}, sandboxes {}",
+        counts.providers, counts.credentials, counts.tickets, counts.routes, counts.sandboxes
+    );
+    page.filled_fields(vec![
+        ("answered by", page.detail(answered_by)),
+        ("leader", page.detail(leader)),
+        ("tolerance", tolerance(status)),
+        ("staleness", staleness),
+        ("position", page.detail(status.position)),
+        ("log", page.detail(log)),
+        ("objects", page.detail(objects)),
+        ("versions", text_cell(&versions(&status.replicas))),
+    ]);
+    if status.feature_level > 0 {
+        page.fields(&[("feature level", u64::from(status.feature_level).into())]);
+    }
+    if !status.state_hash.is_empty() {
+        page.fields(&[("state hash", status.state_hash.as_str().into())]);
+    }
+}
+
 impl Render for v1::GetClusterStatusResponse {
     fn render(&self, page: &mut Page) {
         page.set_now(self.server_time_ms);
-        let leader = match self.leader {
-            Some(id) => Cell::from(format!("replica {id}, term {}", self.term)),
-            None => Cell::new("none", Tone::Bad),
-        };
-        let staleness = match self.staleness_ms {
-            Some(ms) => Cell::from(span(ms)),
-            None => Cell::new("unknown; no leader was reached yet", Tone::Bad),
-        };
-        let counts = self.counts.unwrap_or_default();
-
-        let answered_by = format!(
-            "replica {} ({}), evermint {}",
-            self.replica,
-            name(self.role()),
-            self.version
-        );
-        let log = format!(
-            "applied {} of {}, snapshot at {}",
-            self.applied_index, self.last_log_index, self.snapshot_index
-        );
-        let objects = format!(
-            "providers {}, credentials {} ({} minting), routes {}, sandboxes {}",
-            counts.providers, counts.credentials, counts.tickets, counts.routes, counts.sandboxes
-        );
-        page.fields(&[
-            ("answered by", answered_by.into()),
-            ("leader", leader),
-            ("tolerance", tolerance(self)),
-            ("staleness", staleness),
-            ("position", self.position.into()),
-            ("log", log.into()),
-            ("objects", objects.into()),
-            ("versions", text_cell(&versions(&self.replicas))),
-        ]);
-        if self.feature_level > 0 {
-            page.fields(&[("feature level", u64::from(self.feature_level).into())]);
-        }
-        if !self.state_hash.is_empty() {
-            page.fields(&[("state hash", self.state_hash.as_str().into())]);
+        let is_one_line = page.form() == Form::Short && self.replicas.len() == 1;
+        if is_one_line {
+            page.line(format!(
+                "replica {} (evermint {}) runs alone, without failover",
+                self.replica, self.version
+            ));
+        } else {
+            render_fields(self, page);
         }
 
         let backups = self
@@ -126,12 +138,15 @@ impl Render for v1::GetClusterStatusResponse {
         for warning in warnings(self, &hints::target()) {
             page.line(warning);
         }
-        page.line("");
-        page.table(
-            &self.replicas,
-            "no members; this replica is not in a cluster",
-            |replica, _| replica_row(self, replica),
-        );
+
+        if !is_one_line {
+            page.line("");
+            page.table(
+                &self.replicas,
+                "no members; this replica is not in a cluster",
+                |replica, page| replica_row(self, replica, page),
+            );
+        }
     }
 }
 
@@ -226,6 +241,22 @@ mod tests {
              1        leader   85      0    120 ms ago  https://10.0.0.1:7443  10.0.0.1:7444\n\
              2        voter    85      0    120 ms ago  https://10.0.0.2:7443  10.0.0.2:7444\n\
              3        standby  85      7    120 ms ago  https://10.0.0.3:7443  10.0.0.3:7444\n"
+        );
+
+        let style = evermint_report::page::Style {
+            width: None,
+            color: false,
+        };
+        let mut page = Page::new(style, NOW).in_form(Form::Short);
+        status.render(&mut page);
+        let short = page.text();
+        assert!(
+            short.starts_with("tolerance  1 of 2 voters can fail\nversions "),
+            "{short}"
+        );
+        assert!(
+            short.contains("No space left") && short.contains("REPLICA  ROLE     LAG"),
+            "{short}"
         );
     }
 }

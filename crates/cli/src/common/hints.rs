@@ -3,6 +3,7 @@
 //! A process runs one command with one set of options, so the target is global. Views and errors
 //! can then use it without access to the options.
 
+use std::io::IsTerminal as _;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -11,9 +12,13 @@ use evermint_process::stdio::note;
 use evermint_proto::v1;
 use evermint_report::destinations;
 
+use super::out::OutputFormat;
+
 static TARGET: OnceLock<Target> = OnceLock::new();
 
 static TAKES_PROVIDER_INPUTS: AtomicBool = AtomicBool::new(false);
+
+static IS_SHORT: AtomicBool = AtomicBool::new(false);
 
 /// Like [`evermint_core::suggest`], with the options of the [`target`].
 macro_rules! hint {
@@ -41,6 +46,34 @@ pub fn set_takes_provider_inputs() {
 /// See [`set_takes_provider_inputs`].
 pub(crate) fn takes_provider_inputs() -> bool {
     TAKES_PROVIDER_INPUTS.load(Ordering::Relaxed)
+}
+
+/// Chooses the form of errors and notes, before the command runs.
+pub fn set_form(output: OutputFormat) {
+    let is_terminal = std::io::stdout().is_terminal() && std::io::stderr().is_terminal();
+    IS_SHORT.store(is_terminal && !output.is_for_programs(), Ordering::Relaxed);
+}
+
+/// Whether errors and notes have their short form, because all output is text at a terminal.
+pub(crate) fn is_short() -> bool {
+    IS_SHORT.load(Ordering::Relaxed)
+}
+
+/// Whether a short message can leave out the `gateway` and the workspace of a call: the reader has
+/// only one of each, on this machine.
+pub(crate) fn goes_without_saying(gateway: &str) -> bool {
+    let target = target();
+    is_short()
+        && target.implies_default_workspace
+        && target.gateways.is_empty()
+        && crate::personal::is_local(gateway)
+}
+
+/// Prints a note that the short form leaves out.
+pub(crate) fn note_detail(text: &str) {
+    if !is_short() {
+        note(text);
+    }
 }
 
 /// Shows an `agent run` that ends with `-- COMMAND`. The target's options have to come before that.

@@ -3,10 +3,10 @@
 
 use evermint_core::suggestion::Suggestion;
 use evermint_proto::v1;
+use evermint_report::audit;
 use evermint_report::page::{Form, Page};
 use evermint_report::providers::attention;
 
-use crate::audit::view as audit;
 use crate::client::view as client;
 use crate::common::hints::hint;
 use crate::common::out::Render;

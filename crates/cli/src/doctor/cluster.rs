@@ -246,6 +246,12 @@ fn check_quorum(
     }
 
     for replica in unstable {
+        // Every replica settles after its start, and a single one already does all its work then.
+        let is_settling = replica.health() == v1::Health::Settling && replica.problem.is_empty();
+        if is_settling && is_personal && hints::is_short() {
+            continue;
+        }
+
         let state = match replica.problem.as_str() {
             "" => name(replica.health()),
             problem => format!("impaired: {problem}"),
@@ -254,7 +260,7 @@ fn check_quorum(
             "replica {} ({}) is {state}",
             replica.id, replica.peer_address
         );
-        let remedy = if replica.health() == v1::Health::Settling && replica.problem.is_empty() {
+        let remedy = if is_settling {
             "this is normal shortly after a start or an election; if it lasts, check its log"
         } else {
             "check its log, its disk and its network"

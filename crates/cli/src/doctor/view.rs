@@ -112,7 +112,12 @@ impl Render for CheckResults {
                 CheckLevel::Warning => ("warning", Tone::Warn),
                 CheckLevel::Problem => ("problem", Tone::Bad),
             };
-            let line = format!("{word:7}  {}: {}", finding.check, finding.finding);
+            // These findings are complete sentences, and include a replica that is not running.
+            let line = if page.form() == Form::Short && finding.check == "quorum" {
+                format!("{word:7}  {}", finding.finding)
+            } else {
+                format!("{word:7}  {}: {}", finding.check, finding.finding)
+            };
             page.line(Cell::new(line, tone));
             if !finding.remedy.is_empty() {
                 page.line(format!("         try: {}", finding.remedy));

@@ -28,7 +28,7 @@ pub async fn report(
         Ok(answer) => format!(
             "failed: {}; {}",
             describe_response(&answer),
-            advice(answer.status, url)
+            advice(&answer, url)
         ),
         Err(CheckError::Failed(cause)) => {
             format!("failed: {cause}; if only the sandboxes can reach the API, use --no-check")
@@ -70,15 +70,16 @@ fn describe_response(answer: &CheckAnswer) -> String {
     }
 }
 
-fn advice(status: u16, url: &str) -> &'static str {
-    match status {
+fn advice(answer: &CheckAnswer, url: &str) -> &'static str {
+    match answer.status {
         401 | 403 => {
             "check that the provider's account may use this model, and its project id and region if it has any; a gateway may also need --header"
         }
         429 | 500.. => "the route may be right: run the command again later",
         _ if !url.is_empty() => "check the model's name, --url and --protocol",
-        _ => {
-            "check the model's name, which on Azure is that of your deployment, and the provider's region and project"
+        _ if answer.host.contains(".azure.") => {
+            "check that the model's name is that of your deployment"
         }
+        _ => "check the model's name, and the provider's region and project if it has any",
     }
 }

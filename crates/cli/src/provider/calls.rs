@@ -16,7 +16,7 @@ use crate::common::labels;
 use crate::common::prompt::ProgressLine;
 use crate::common::value::unique;
 use crate::profile;
-use crate::provider::minted::show_minted;
+use crate::provider::minted::{omit_announced_routes, show_minted};
 use crate::provider::own_server::OwnServer;
 use crate::refresh::mint_outcome::{KNOWN_TOKEN, WAIT, warn_if_failing};
 
@@ -129,7 +129,7 @@ pub(super) async fn register(
     };
     let mut credentials = written.provider.iter().flat_map(|p| &p.credentials);
     let has_destination = credentials.any(|c| !c.destinations.is_empty());
-    let code = show_minted("created", written, answer.refreshes, wait, client).await?;
+    let code = show_minted("created", written, &[], answer.refreshes, wait, client).await?;
 
     if code == ExitCode::SUCCESS && has_destination {
         let run = hint!("agent run --provider {} -- COMMAND", name);
@@ -196,11 +196,13 @@ async fn show_change(
     if answer.known_refresh_token {
         note(KNOWN_TOKEN);
     }
-    let written = v1::GetProviderResponse {
+    let mut written = v1::GetProviderResponse {
         provider: answer.provider,
         position: answer.position,
     };
+    let warnings = &answer.warnings;
     if answer.unchanged_material {
+        omit_announced_routes(&mut written, warnings, client);
         client.out.report(
             &format!("provider {name} updated; its material is unchanged"),
             &written,
@@ -208,5 +210,13 @@ async fn show_change(
         answer.refreshes.iter().for_each(warn_if_failing);
         return Ok(ExitCode::SUCCESS);
     }
-    show_minted("updated", written, answer.refreshes, Some(WAIT), client).await
+    show_minted(
+        "updated",
+        written,
+        warnings,
+        answer.refreshes,
+        Some(WAIT),
+        client,
+    )
+    .await
 }

@@ -17,7 +17,7 @@ use super::discover::{self, Discovered, DiscoveredGrant, LocalHost, SearchedHost
 use super::own_server::{self, OwnServer};
 use super::restrictions::Restrictions;
 use crate::common::context::ClientContext;
-use crate::common::hints::hint;
+use crate::common::hints::{hint, note_detail};
 use crate::common::prompt::is_interactive;
 
 const GIVE_VALUES: &str = "give the values with --credential KEY=@FILE, KEY=- or KEY=env:NAME";
@@ -269,7 +269,7 @@ impl Search<'_> {
         for origin in found.config_origins.iter().chain([&login.description()]) {
             note(&format!("found {origin}"));
         }
-        note(&format!(
+        note_detail(&format!(
             "the provider follows your next login by itself, or immediately after {}",
             hint!("provider rotate {}", self.name)
         ));

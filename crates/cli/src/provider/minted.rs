@@ -17,10 +17,11 @@ use crate::common::queries;
 use crate::refresh::mint_outcome::{MintOutcome, wait_for_mint};
 
 /// Waits for the first tokens of the credentials that are being minted, and shows the provider with
-/// them.
+/// them. `warnings` are those that the caller has printed.
 pub async fn show_minted(
     done: &str,
     mut written: v1::GetProviderResponse,
+    warnings: &[String],
     minting: Vec<v1::RefreshStatus>,
     wait: Option<Time>,
     client: &ClientContext,
@@ -51,6 +52,7 @@ pub async fn show_minted(
     } else {
         format!("provider {name} {done}")
     };
+    omit_announced_routes(&mut written, warnings, client);
     client.out.report(&done, &written)?;
 
     let mut code = ExitCode::SUCCESS;
@@ -106,5 +108,22 @@ fn warn_of_missing_token(name: &str, outcome: MintOutcome, status: &v1::RefreshS
             hint!("explain {}", name),
             hint!("provider update {} --credential NAME=@FILE", name)
         ));
+    }
+}
+
+/// Keeps the text of a provider from repeating that a route has stopped, after one of the
+/// `warnings` has said so.
+pub(super) fn omit_announced_routes(
+    written: &mut v1::GetProviderResponse,
+    warnings: &[String],
+    client: &ClientContext,
+) {
+    if let Some(provider) = &mut written.provider
+        && !client.out.is_for_programs()
+    {
+        provider.stopped_routes.retain(|route| {
+            let announcement = format!("route {} stops working", route.name);
+            !warnings.iter().any(|text| text.starts_with(&announcement))
+        });
     }
 }

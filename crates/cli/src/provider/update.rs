@@ -315,6 +315,7 @@ async fn switch_to_command(
     show_minted(
         "updated",
         written,
+        &[],
         Vec::from_iter(minting),
         Some(WAIT),
         client,

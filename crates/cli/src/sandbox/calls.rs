@@ -25,7 +25,7 @@ pub(super) async fn list(args: CallsArgs, client: &ClientContext) -> Result<()> 
         sandbox: args.sandbox,
         limit: args.limit.unwrap_or(0),
     };
-    client.out.show(&client.gateways.read(request).await?)
+    client.out.show_short(&client.gateways.read(request).await?)
 }
 
 impl Render for v1::ListCallsResponse {

@@ -31,15 +31,17 @@ impl WebhookView {
 
 impl Render for WebhookView {
     fn render(&self, page: &mut Page) {
-        let mut fields: Vec<(&str, Cell)> = vec![
-            ("url", self.webhook.url.as_str().into()),
-            ("events", self.webhook.events.join(", ").into()),
-        ];
+        let url = Cell::from(self.webhook.url.as_str());
+        let events = Cell::from(self.webhook.events.join(", "));
         if self.secret.is_empty() {
-            return page.fields(&fields);
+            return page.fields(&[("url", url), ("events", events)]);
         }
-        fields.push(("secret", self.secret.as_str().into()));
-        page.fields(&fields);
+
+        page.filled_fields(vec![
+            ("url", page.detail(url)),
+            ("events", page.detail(events)),
+            ("secret", self.secret.as_str().into()),
+        ]);
         page.line("store the secret now: it is not shown again");
     }
 }

@@ -26,19 +26,21 @@ const BASH_NAMES: &str = r#"    local names word="${COMP_WORDS[COMP_CWORD]#=}"
     fi
 "#;
 
-const ZSH_NAMES: &str = r#"    local names
-    if [[ $PREFIX != -* ]] && names=$(${words[1]} completions zsh -- "${(@Q)words[1,CURRENT-1]}" 2>/dev/null); then
+/// zsh keeps `--provider=` in the word that it completes.
+const ZSH_NAMES: &str = r#"    local names option=${(M)PREFIX#--*=}
+    if [[ -n $option || $PREFIX != -* ]] && names=$(${words[1]} completions zsh -- "${(@Q)words[1,CURRENT-1]}" ${option%=} 2>/dev/null); then
+        compset -p ${#option}
         compadd -- ${(f)names}
         return
     fi
 "#;
 
 const FISH_NAMES: &str = r#"function __fish_evermint_names
-    set -l words (commandline -opc)
+    set -l words (commandline -opc) (string match -r -- '^--[^=]+(?==)' (commandline -ct))
     $words[1] completions fish -- $words 2>/dev/null
 end
 complete -c evermint -a '(__fish_evermint_names)'
-complete -c evermint -n 'contains -- (commandline -opc)[-1] --provider --sandbox' -l provider -l sandbox -x -a '(__fish_evermint_names)'
+complete -c evermint -n 'contains -- (commandline -opc)[-1] --provider --sandbox; or string match -qr -- "^--(provider|sandbox)=" (commandline -ct)' -l provider -l sandbox -x -a '(__fish_evermint_names)'
 "#;
 
 #[derive(clap::Args, Debug)]

@@ -3,7 +3,7 @@
 use axum::Router;
 use axum::http::{HeaderMap, StatusCode, Uri};
 use evermint_harness::CommandResult;
-use tokio::net::TcpListener;
+use evermint_mocks::serve;
 
 use crate::test_env::TestEnv;
 
@@ -30,9 +30,7 @@ impl Crm {
             let status = header.unwrap_or(&uri.path()[1..]);
             status.parse().unwrap_or(StatusCode::OK)
         };
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let port = listener.local_addr().unwrap().port();
-        tokio::spawn(axum::serve(listener, Router::new().fallback(respond)).into_future());
+        let port = serve(Router::new().fallback(respond)).await.port();
 
         let profile = format!(
             "id: crm\ncredentials: [{{name: key, env_vars: [CRM_KEY], auth_style: bearer}}]\n\

@@ -2,7 +2,7 @@
 
 use axum::Router;
 use axum::http::HeaderMap;
-use tokio::net::TcpListener;
+use evermint_mocks::serve;
 
 use crate::test_env::TestEnv;
 
@@ -15,9 +15,7 @@ async fn start_api(env: &TestEnv, key: &str) -> String {
             .or(headers.get("private-token"));
         format!("received {sent:?}")
     };
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let port = listener.local_addr().unwrap().port();
-    tokio::spawn(axum::serve(listener, Router::new().fallback(respond)).into_future());
+    let port = serve(Router::new().fallback(respond)).await.port();
 
     let profile = format!(
         "id: tool\ncredentials: [{{name: key, env_vars: [{key}], auth_style: bearer}}]\n\

@@ -7,7 +7,8 @@
 //!
 //! `user` omits options, while each key stays at its server. `moves` exchanges keys for those of
 //! other servers, with every built-in type. `traffic` does that while a real agent makes calls.
-//! `team` mixes files, commands and exports, and checks how they relate.
+//! `team` mixes files, commands and exports, and checks how they relate. `addresses` names a server
+//! in the forms that Evermint stores as something else.
 //!
 //! | Variable | Meaning |
 //! | --- | --- |
@@ -21,6 +22,7 @@
     reason = "the test reports how much it has judged"
 )]
 
+mod addresses;
 mod dice;
 mod faults;
 mod judge;

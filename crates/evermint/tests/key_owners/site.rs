@@ -13,6 +13,8 @@ use tempfile::TempDir;
 
 use crate::truth::CLOUDS;
 
+const IBM_IAM: &str = "https://iam.cloud.ibm.com/identity/token";
+
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The names of the servers in the values of keys, such as `key-of-north-7`.
@@ -39,14 +41,12 @@ impl Site {
             .handle()
             .register(Client::new("app").secret("made-up").scopes(&scopes));
 
-        // The local issuer stands in for each of Entra's clouds.
-        let overrides = CLOUDS.map(|cloud| {
-            format!(
-                "https://{}/acme/oauth2/v2.0/token={}",
-                cloud.authority,
-                issuer.token_url()
-            )
-        });
+        // The local issuer stands in for each of Entra's clouds, and for IBM Cloud.
+        let entra =
+            CLOUDS.map(|cloud| format!("https://{}/acme/oauth2/v2.0/token", cloud.authority));
+        let endpoints = entra.iter().map(String::as_str).chain([IBM_IAM]);
+        let overrides =
+            Vec::from_iter(endpoints.map(|url| format!("{url}={}", issuer.token_url())));
         let api = free_address();
         let mut site = Self {
             program: program.clone(),
@@ -55,7 +55,7 @@ impl Site {
             serve: format!(
                 "serve --config settings.toml --data-dir data --kek-file kek --insecure-loopback --api-listen {api} \
                  --peer-listen {} --admin-listen {} --issuers-allow-loopback \
-                 --issuers-endpoint-overrides {} --issuers-allow-endpoints {}",
+                 --issuers-endpoint-overrides {} --issuers-allow-endpoints {},iam.cloud.ibm.com",
                 free_address(),
                 free_address(),
                 overrides.join(","),
@@ -139,6 +139,7 @@ impl Site {
             workspace,
             history: Vec::new(),
             warnings: String::new(),
+            report: String::new(),
         }
     }
 }
@@ -156,6 +157,8 @@ pub(crate) struct Shell<'s> {
     history: Vec<String>,
     /// What the last change wrote to standard error.
     pub(crate) warnings: String,
+    /// What it wrote to standard output.
+    pub(crate) report: String,
 }
 
 impl Shell<'_> {
@@ -212,6 +215,7 @@ impl Shell<'_> {
         let mut command = self.command(line);
         let output = command.envs(variables.iter().copied()).output().unwrap();
         self.warnings = String::from_utf8_lossy(&output.stderr).into_owned();
+        self.report = String::from_utf8_lossy(&output.stdout).into_owned();
 
         let outcome = result(line, output).map(drop);
         let mark = if outcome.is_ok() { "" } else { "  # refused" };

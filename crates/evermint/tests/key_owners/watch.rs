@@ -130,6 +130,20 @@ impl Watch {
         Ok(pairs(&present))
     }
 
+    /// The routes in the last judged version that have an address, and all of their credentials.
+    pub(crate) fn working_routes(&self) -> Vec<String> {
+        let bundles = self.bundles.lock().unwrap();
+        let bundle = &bundles[self.judged - 1];
+        let has = |key: &String| bundle.credentials.iter().any(|known| known.key == *key);
+        let working = bundle.routes.iter().filter(|route| {
+            let mut headers = route.credential_headers.iter();
+            !route.base_url.is_empty()
+                && has(&route.credential_key)
+                && headers.all(|header| has(&header.credential_key))
+        });
+        working.map(|route| route.name.clone()).collect()
+    }
+
     /// Counts the commits in the audit trail whose bundle was not seen, although it differed.
     pub(crate) async fn count_missed(&self, tally: &mut Tally) {
         let seen = BTreeSet::from_iter(self.bundles.lock().unwrap().iter().map(|b| b.generation));

@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use evermint_core::command::{ApplyPlan, Command, UpdateProvider};
-use evermint_core::destinations::{Draft, PairChange, server_setting};
+use evermint_core::destinations::{Draft, PairChange, ProviderDestinations, server_setting};
 use evermint_core::id::{CredentialKey, Name, Position, ProviderId, Workspace};
 use evermint_core::profile::binding::Binding;
 use evermint_core::profile::catalog::Catalog;
@@ -127,21 +127,9 @@ impl Moves {
 
     /// Records the hosts of the credentials that only `after` has.
     pub(super) fn describe_new_credentials(&mut self, before: &Draft<'_>, after: &Draft<'_>) {
-        let provider = after.provider();
-        let destinations = after.destinations();
-        for key in &provider.credentials {
-            let pair = PairChange {
-                key: key.clone(),
-                added: destinations.for_key(key).all(),
-                removed: Vec::new(),
-            };
-            if !before.provider().credentials.contains(key) && !pair.added.is_empty() {
-                self.destinations.push(v1::DestinationChange {
-                    is_new: true,
-                    ..destination_change(provider, &pair)
-                });
-            }
-        }
+        let old_keys = &before.provider().credentials;
+        let new = new_credentials(old_keys, after.provider(), &after.destinations());
+        self.destinations.extend(new);
     }
 
     /// Warns about each of the `declared` routes that is stopped both before and after a change.
@@ -161,7 +149,36 @@ impl Moves {
     }
 }
 
-fn destination_change(provider: &Provider, pair: &PairChange) -> v1::DestinationChange {
+/// The hosts of those credentials of a provider that are not among the `old_keys`.
+pub(super) fn new_credentials(
+    old_keys: &[CredentialKey],
+    provider: &Provider,
+    destinations: &ProviderDestinations<'_>,
+) -> Vec<v1::DestinationChange> {
+    let mut changes = Vec::new();
+    for key in &provider.credentials {
+        let pair = PairChange {
+            key: key.clone(),
+            added: destinations.for_key(key).all(),
+            removed: Vec::new(),
+        };
+        if !old_keys.contains(key) && !pair.added.is_empty() {
+            changes.push(v1::DestinationChange {
+                is_new: true,
+                ..destination_change(provider, &pair)
+            });
+        }
+    }
+    changes
+}
+
+/// Limits the changes that profiles cause. The additions matter most.
+pub(super) fn shorten(changes: &mut Vec<v1::DestinationChange>) {
+    changes.sort_by_key(|pair| pair.added.is_empty());
+    changes.truncate(LISTED_MAX);
+}
+
+pub(super) fn destination_change(provider: &Provider, pair: &PairChange) -> v1::DestinationChange {
     let texts = |bindings: &[Binding]| bindings.iter().map(Binding::to_string).collect();
     v1::DestinationChange {
         workspace: provider.workspace.to_string(),
@@ -315,9 +332,7 @@ impl Operations {
             }
         }
 
-        // The additions matter most.
-        moves.destinations.sort_by_key(|pair| pair.added.is_empty());
-        moves.destinations.truncate(LISTED_MAX);
+        shorten(&mut moves.destinations);
         Ok(moves)
     }
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use evermint_core::field::FieldError;
+use evermint_core::suggestion::Suggestion;
 use evermint_process::exit::advised;
 use evermint_proto::metadata::REASON;
 use evermint_proto::reason::Reason;
@@ -24,13 +25,18 @@ pub const AFTER_THE_MINT: &str = "repeat the command when the running mint has f
 pub fn explain(url: &str, status: &Status) -> anyhow::Error {
     let message = text_or(status.message(), status.code().description());
     let quotes_issuer = Reason::from_status(status).is_some_and(Reason::quotes_issuer);
+    let origin = if hints::goes_without_saying(url) {
+        String::new()
+    } else {
+        format!(" (gateway {url})")
+    };
     let problem = match field_errors(status).as_slice() {
-        [] if quotes_issuer => format!("{message} (gateway {url})"),
-        [] => format!("{} (gateway {url})", hints::target().complete(message)),
-        [problem] => format!("{problem} (gateway {url})"),
+        [] if quotes_issuer => format!("{message}{origin}"),
+        [] => format!("{}{origin}", hints::target().complete(message)),
+        [problem] => format!("{problem}{origin}"),
         problems => {
             let lines: String = problems.iter().map(|p| format!("\n  {p}")).collect();
-            format!("{} fields are wrong (gateway {url}){lines}", problems.len())
+            format!("{} fields are wrong{origin}{lines}", problems.len())
         }
     };
 
@@ -46,9 +52,12 @@ fn remedy(url: &str, status: &Status) -> Option<String> {
     let has_reason = status.metadata().contains_key(REASON);
 
     let advice: &str = match (status.code(), Reason::from_status(status)) {
-        (Code::NotFound, _) => {
-            "check the name and the --workspace; `list` shows the existing names"
-        }
+        (Code::NotFound, _) => &match list_command(status.message()) {
+            Some(list) => {
+                format!("check the name and the --workspace; {list} shows the existing names")
+            }
+            None => "check the name and the --workspace".to_owned(),
+        },
         (Code::AlreadyExists, _) => "choose another name, or change or delete the existing object",
         (_, Some(Reason::VersionMismatch)) => {
             "read it again, then repeat the change with its current version"
@@ -60,6 +69,8 @@ fn remedy(url: &str, status: &Status) -> Option<String> {
             "{} first, or reconfigure the refresh",
             hint!("provider refresh delete PROVIDER --credential-key KEY")
         ),
+        // The message has the remedy for the issuer's own error.
+        (_, Some(Reason::MaterialRefused)) if hints::is_short() => return None,
         (_, Some(Reason::MaterialRefused)) => {
             "correct that and run the command again; an issuer may take two minutes to \
              recognize a new secret or role"
@@ -78,7 +89,8 @@ fn remedy(url: &str, status: &Status) -> Option<String> {
             hint!("provider refresh configure --help")
         ),
         (_, Some(Reason::NotRevocable)) => {
-            "configure the refresh with --revoke-url and its secrets, which may be the same as before, or leave out --revoke and revoke at the issuer yourself"
+            "leave out --revoke, and revoke it at the issuer yourself; for an OAuth grant, you can \
+             instead configure the refresh with --revoke-url and the same secrets"
         }
         (_, Some(Reason::GrantAtStake)) => &format!(
             "rotate without --revoke: the old token will expire; {} revokes the whole grant",
@@ -87,6 +99,8 @@ fn remedy(url: &str, status: &Status) -> Option<String> {
         (_, Some(Reason::OutcomeUnknown | Reason::DoneElsewhere)) => {
             "check the state before you retry"
         }
+        // The message says what is wrong with each field.
+        (Code::InvalidArgument, _) if hints::is_short() && !concerns_inputs(status) => return None,
         (Code::InvalidArgument, _) if !hints::takes_provider_inputs() => {
             "correct the named fields; see --help for options"
         }
@@ -114,6 +128,30 @@ fn remedy(url: &str, status: &Status) -> Option<String> {
         _ => return None,
     };
     Some(advice.to_owned())
+}
+
+/// The command that lists the kind of object that was not found. Only the message names that kind.
+fn list_command(message: &str) -> Option<Suggestion> {
+    Some(match message.split(' ').next()? {
+        "provider" => hint!("provider list"),
+        "sandbox" => hint!("sandbox list"),
+        "route" => hint!("inference list"),
+        "client" => hint!("client list"),
+        "connector" => hint!("connector list"),
+        "webhook" => hint!("webhook list"),
+        "profile" => hint!("provider profile list"),
+        _ => return None,
+    })
+}
+
+/// Whether a wrong field is a setting or a secret, which the provider's type defines.
+fn concerns_inputs(status: &Status) -> bool {
+    let is_input = |field: &str| {
+        ["config", "credential", "material"]
+            .iter()
+            .any(|part| field.contains(part))
+    };
+    hints::takes_provider_inputs() && field_errors(status).iter().any(|e| is_input(&e.field))
 }
 
 pub(super) fn connection_failure(error: tonic::transport::Error) -> Status {

@@ -37,6 +37,7 @@ pub use self::args::{ClientArgs, Conflict, absolute};
 use self::connection::{CONNECT_TIMEOUT, Gateway, is_private, parse_gateway};
 pub use self::errors::{AFTER_THE_MINT, explain};
 use self::errors::{field_errors, no_gateway_error};
+use crate::common::hints;
 use crate::common::rotation::Rotation;
 use crate::personal;
 
@@ -324,6 +325,9 @@ impl Gateways {
     /// for a call that concerns the whole cluster.
     pub(crate) fn report_target(&self, workspace: &str) {
         let mut reported = self.reported.lock().unwrap_or_else(PoisonError::into_inner);
+        if hints::goes_without_saying(self.first()) && matches!(workspace, "" | "default") {
+            return;
+        }
         if !self.reports_cluster || !reported.insert(workspace.to_owned()) {
             return;
         }

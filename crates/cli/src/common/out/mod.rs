@@ -66,10 +66,19 @@ impl OutputFormat {
 
     /// Shows one result; at a terminal, in its short form.
     pub fn show_short<T: Render + Serialize>(self, result: &T) -> Result<()> {
+        self.show_short_as(result, |page| result.render(page))
+    }
+
+    /// Like [`show_as`](Self::show_as); at a terminal, in the short form.
+    pub fn show_short_as(
+        self,
+        result: &impl Serialize,
+        render: impl FnOnce(&mut Page),
+    ) -> Result<()> {
         if self.is_for_programs() {
-            return self.show(result);
+            return self.show_as(result, render);
         }
-        write(&text_in(Form::Short, |page| result.render(page)))
+        write(&text_in(Form::Short, render))
     }
 
     /// Suggests what to do next, only at a terminal.

@@ -7,6 +7,7 @@ use evermint_minter::CloudTool;
 use evermint_process::stdio::note;
 
 use super::command::first_line;
+use crate::common::hints::note_detail;
 use crate::provider::discover::{LocalHost, aws_profile};
 
 /// The settings that decide where calls go, under a name that each profile has for them.
@@ -90,10 +91,17 @@ impl ToolSettings {
                     describe_default(key)
                 ),
             };
-            if let Some(other) = self.value(key).filter(|value| Some(*value) != used) {
+            let other = self.value(key).filter(|value| Some(*value) != used);
+            if let Some(other) = other {
                 line += &format!(", although {tool} is set to {other}");
             }
-            note(&line);
+
+            // The short form of the provider lists its settings.
+            if used.is_some() && other.is_none() {
+                note_detail(&line);
+            } else {
+                note(&line);
+            }
         }
     }
 

@@ -67,6 +67,7 @@ pub(super) async fn store(
     show_minted(
         done,
         v1::GetProviderResponse { provider, position },
+        &[],
         refreshes,
         Some(WAIT),
         client,

@@ -110,7 +110,7 @@ pub(super) async fn log_in(
     } else {
         Vec::new()
     };
-    show_minted(done, written, minting, Some(WAIT), client).await
+    show_minted(done, written, &[], minting, Some(WAIT), client).await
 }
 
 /// The parameter with which the cluster sends the browser back.

@@ -15,9 +15,14 @@ REPLACEMENTS = [
     (re.escape(os.environ["HOME"]), "~"),
     (r"127\.0\.0\.1:\d+", "127.0.0.1:PORT"),
     (r"\b[0-9a-f]{8}-[0-9a-f-]{27}\b", "ID"),
-    (r"\b(run|az)-[0-9a-f]{12,16}\b", r"\1-ID"),
+    (r"\b(run|az|key-cat)-[0-9a-f]{12,16}\b", r"\1-ID"),
+    (r"\b(evermint-client-|whsec_)\S+", "SECRET"),
+    (r"evermint \d+\.\d+\.\d+", "evermint VERSION"),
+    (r"\d+ bytes", "N bytes"),
     (r"\d{4}-\d\d-\d\dT[\d:.]+Z", "DATE"),
-    (r"\bin \d+ (s|min)\b|\b\d+ (s|min) ago\b|(?<=  )now\b", "TIME"),
+    (r"\bin \d+ (s|min)\b|\b\d+ (s|min) ago\b|(?<=  )now\b|(?m:^now\b)|(?<=minted )now", "TIME"),
+    (r"(?m)^ +TIME", "  TIME"),
+    (r"shard \d+", "shard N"),
 ]
 
 screen, terminal = os.openpty()
@@ -35,8 +40,8 @@ text = shown.decode().replace("\r\n", "\n")
 for pattern, replacement in REPLACEMENTS:
     text = re.sub(pattern, replacement, text)
 
-# The widths of a table's columns depend on its times.
-text = re.sub(r"(?m)^NAME .* CREATED .*\n(.+\n)*", lambda table: re.sub(" {2,}", "  ", table[0]), text)
+# The widths of a table's columns depend on its times, ports and paths.
+text = re.sub(r"(?m)^(NAME .* CREATED|AT|TIME|CURRENT) .*\n(.+\n)*", lambda table: re.sub(" {2,}", "  ", table[0]), text)
 
 sys.stdout.write(text)
 if shell.returncode:

@@ -5,10 +5,12 @@ use std::net::TcpListener;
 
 use axum::Router;
 use axum::http::{HeaderMap, StatusCode};
+use evermint_mocks::serve;
+use evermint_ports::free_port;
 use insta::assert_snapshot;
 
 use super::cloud_login::{CREATE, user_with_az};
-use super::personal::User;
+use super::personal::{FREE_PORTS, User};
 use crate::test_env::run_with_input;
 
 const SCREEN_PY: &str = include_str!("screen.py");
@@ -80,6 +82,95 @@ fn keys_routes_and_sandboxes() {
 }
 
 #[test]
+fn the_replica_and_its_contexts() {
+    let user = User::new();
+    let (api, closed) = (free_port(), free_port());
+    user.expect(
+        &format!(
+            "echo --api-listen 127.0.0.1:{api} {FREE_PORTS} > ports; echo https://127.0.0.1:{closed} > url"
+        ),
+        0,
+        "",
+    );
+    assert_session(
+        "replica",
+        &user,
+        &[
+            "evermint up $(cat ports)",
+            "evermint up",
+            "evermint up | cat",
+            "evermint cluster status",
+            "evermint whoami",
+            "evermint cluster backup --out backup",
+            "evermint provider list --workspace team",
+            "evermint context set team --gateway $(cat url) --admin-token-file .evermint/admin-token",
+            "evermint context use team",
+            "evermint provider list",
+            "evermint context use nowhere",
+            "evermint context use local",
+            "evermint provider delete missing",
+            "evermint provider get missing",
+            "evermint down",
+            "evermint provider list",
+            "evermint agent run --provider claude -- true",
+            // Whether isolation works depends on the machine, and is not checked where a key is set.
+            "EVERMINT_KEK=unused evermint doctor",
+        ],
+    );
+}
+
+#[test]
+fn services_and_records() {
+    let user = user();
+    user.expect(
+        &format!("evermint up --issuers-allow-endpoints hooks.example.com; {STORE_KEY}"),
+        0,
+        "",
+    );
+    assert_session(
+        "services",
+        &user,
+        &[
+            "evermint client create ci --provider claude",
+            "evermint client create nightly --provider claude | cat",
+            "evermint client create other --provider missing",
+            "evermint audit --limit 2",
+            "evermint credential env --provider claude",
+            "evermint credential env --provider missing",
+            "evermint webhook create app --url https://hooks.example.com/in",
+            "evermint webhook create app --url https://other.example.com/in",
+            "evermint webhook create app --url https://other.example.com/in | cat",
+            "evermint sandbox create box --provider claude",
+            "evermint sandbox list",
+            "evermint sandbox calls box",
+            "evermint sandbox calls missing",
+        ],
+    );
+}
+
+#[test]
+fn other_sources_of_keys_and_files_of_objects() {
+    assert_session(
+        "sources",
+        &user(),
+        &[
+            "evermint provider profile list anthropic",
+            "evermint provider create hub --type github --credential GITHUB_TOKEN=@key",
+            "evermint provider create gpt --type openai --credential OPENAI_API_KEY=@missing",
+            "evermint provider create gpt --type openai --from-command false",
+            r#"evermint provider create gpt --type openai --from-command "cat $HOME/key""#,
+            "evermint provider update hub --config colour=blue",
+            "evermint provider delete hub --revoke --wait",
+            "evermint provider delete hub gpt",
+            "evermint sandbox create box > /dev/null; evermint export",
+            "echo 'sandboxes: [{name: work}]' > a.yaml; evermint diff -f a.yaml",
+            "evermint apply -f a.yaml",
+            "evermint apply -f missing.yaml",
+        ],
+    );
+}
+
+#[test]
 fn a_pipe_gets_the_details_and_no_suggestion() {
     assert_session(
         "piped",
@@ -100,6 +191,7 @@ fn an_expired_login() {
         &[
             CREATE,
             &format!("touch logins/first; {CREATE}"),
+            "evermint explain work",
             "evermint provider rotate work --wait",
             "evermint provider login work",
             "rm logins/first; evermint provider rotate work --wait",
@@ -147,9 +239,7 @@ async fn failed_runs() {
         Some(value) if value == "Bearer made-up" => StatusCode::OK,
         _ => StatusCode::UNAUTHORIZED,
     };
-    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let port = listener.local_addr().unwrap().port();
-    tokio::spawn(axum::serve(listener, Router::new().fallback(respond)).into_future());
+    let port = serve(Router::new().fallback(respond)).await.port();
 
     let user = user();
     user.expect(
@@ -159,6 +249,7 @@ credentials: [{{name: key, env_vars: [CRM_KEY], auth_style: bearer}}]
 endpoints: [{{host: 127.0.0.1, port: {port}}}]' | evermint provider profile import -
             echo 'curl -sf --noproxy "" -x $HTTPS_PROXY -H "authorization: Bearer $CRM_KEY" "$@" http://127.0.0.1:{port}/orders' > call
             evermint provider create crm --type crm --credential CRM_KEY=@key
+            evermint sandbox create work --provider crm
             {STORE_KEY}; evermint sandbox create box --provider claude"#
         ),
         0,
@@ -176,8 +267,23 @@ endpoints: [{{host: 127.0.0.1, port: {port}}}]' | evermint provider profile impo
             "evermint agent run --provider claude --allow-local 127.0.0.1 -- sh call",
             "evermint agent run --sandbox box --allow-local 127.0.0.1 -- sh call",
             "evermint agent run --provider nowhere -- true",
+            "evermint agent run --provider crm -- no-such-program",
+            "evermint agent run --sandbox work -- sh call",
+            "evermint sandbox calls work",
+            "echo old > key; evermint provider update crm --credential CRM_KEY=@key",
+            "evermint agent run --provider crm -- sh call",
+            "evermint provider list",
         ],
     );
+
+    // Whoever asks for a log gets its usual form.
+    for option in ["--log-format text", "--log-filter warn"] {
+        let run = format!(
+            "evermint agent run {option} --provider crm --access read-only -- sh call -X POST"
+        );
+        let shown = screen(&user, &run);
+        assert!(shown.contains("DATE  WARN evermint_agent::"), "{shown}");
+    }
 }
 
 #[test]
@@ -209,6 +315,7 @@ fn doctor_shows_the_checks_that_pass_only_on_request_or_in_a_pipe() {
         let shown = screen(&user, command);
         assert!(!shown.is_empty(), "{command}");
         assert_eq!(shown.contains("ok       quorum"), shows_all, "{shown}");
+        assert!(shows_all || !shown.contains("settling"), "{shown}");
     }
 }
 

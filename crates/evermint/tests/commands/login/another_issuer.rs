@@ -3,47 +3,43 @@
 
 use std::io::{BufRead as _, BufReader, Read as _};
 use std::process::Stdio;
-use std::sync::{Arc, Mutex};
 
-use axum::Router;
-use axum::http::{HeaderMap, header};
-use axum::routing::post;
+use axum::http::header::AUTHORIZATION;
+use evermint_mocks::Recorder;
 use reqwest::Url;
 
-use super::service::{Request, Service, redirect};
+use super::service::{Request, Service, answer, redirect};
 use crate::test_env::TestEnv;
 
 /// A token endpoint that grants every request.
-struct Recorder {
+struct TokenEndpoint {
     name: &'static str,
     url: String,
-    bodies: Arc<Mutex<Vec<String>>>,
+    recorder: Recorder,
 }
 
-impl Recorder {
+impl TokenEndpoint {
     async fn start(name: &'static str) -> Self {
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let url = format!("http://{}", listener.local_addr().unwrap());
-        let bodies = Arc::new(Mutex::new(Vec::new()));
-        let seen = Arc::clone(&bodies);
-        let token = move |headers: HeaderMap, body: String| {
+        let tokens = serde_json::json!({
+            "access_token": format!("access-of-{name}"), "refresh_token": format!("refresh-of-{name}"),
+            "token_type": "Bearer", "expires_in": 3_600,
+        });
+        let recorder = Recorder::responding(move |request, _| {
             assert!(
-                !headers.contains_key(header::AUTHORIZATION),
+                !request.headers.contains_key(AUTHORIZATION),
                 "secrets are in the body"
             );
-            seen.lock().unwrap().push(body);
-            let tokens = serde_json::json!({
-                "access_token": format!("access-of-{name}"), "refresh_token": format!("refresh-of-{name}"),
-                "token_type": "Bearer", "expires_in": 3_600,
-            });
-            std::future::ready((
-                [(header::CONTENT_TYPE, "application/json")],
-                tokens.to_string(),
-            ))
-        };
-        let router = Router::new().route("/token", post(token));
-        tokio::spawn(async move { axum::serve(listener, router).await });
-        Self { name, url, bodies }
+            let status = if request.path == "/token" { 200 } else { 404 };
+            Some(answer(status, &tokens))
+        })
+        .await;
+
+        let url = recorder.url("");
+        Self {
+            name,
+            url,
+            recorder,
+        }
     }
 
     fn page(&self) -> String {
@@ -55,7 +51,11 @@ impl Recorder {
     }
 
     fn received(&self) -> String {
-        self.bodies.lock().unwrap().join("\n")
+        let requests = self.recorder.received_at("/token");
+        let bodies = requests
+            .iter()
+            .map(|request| String::from_utf8_lossy(&request.body));
+        Vec::from_iter(bodies).join("\n")
     }
 
     /// Runs the command, and returns to it as the browser does after a login here.
@@ -96,9 +96,9 @@ impl Recorder {
 async fn a_login_at_another_issuer_sends_neither_issuer_anything_of_the_other() {
     let env = TestEnv::start().await;
     let (old, new, public) = (
-        Recorder::start("old").await,
-        Recorder::start("new").await,
-        Recorder::start("public").await,
+        TokenEndpoint::start("old").await,
+        TokenEndpoint::start("new").await,
+        TokenEndpoint::start("public").await,
     );
     let secret = |name: &str| {
         format!(

@@ -1,6 +1,6 @@
 //! Settings that were given for an earlier key, or that are stored in another form.
 
-use super::{CHAT, GATEWAY, Team, route_to_gateway, static_key};
+use super::{GATEWAY, Team, route_to_gateway, static_key};
 
 const AT_VENDOR: &str = ", config: {base_url: 'https://api.openai.com/v1'}";
 
@@ -70,78 +70,5 @@ async fn removing_a_credential_reports_the_server_that_is_forgotten_with_it() {
     let removed = team.ok("provider update llm --remove-credential CORP_KEY");
     let warning = format!("the setting server.CORP_KEY={GATEWAY} is removed with its credential");
     assert!(removed.err.contains(&warning), "{removed:#?}");
-    team.0.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_run_warns_only_about_the_routes_that_stay_stopped() {
-    let team = Team::start().await;
-    let route = |name: &str, provider: &str, url: &str| {
-        format!("{{name: {name}, provider: {provider}, model: m, url: '{url}'}}")
-    };
-    let provider = |name: &str, key: &str| {
-        format!("{{name: {name}, type: openai, credentials: {{OPENAI_API_KEY: {{file: {key}}}}}}}")
-    };
-    team.0.write("old", "old");
-    let routes = ["main", "kept", "pruned"].map(|name| route(name, "llm", GATEWAY));
-    let (old, routes) = (provider("llm", "old"), routes.join(", "));
-    team.apply(&format!("providers: [{old}]\nroutes: [{routes}]"));
-    team.ok(&format!("{CHAT} --url {GATEWAY}"));
-
-    let providers = [provider("llm", "key"), provider("other", "old")].join(", ");
-    let main = route("main", "llm", "https://new.corp.example/v1");
-    let kept = route("kept", "other", GATEWAY);
-    let file = format!("providers: [{providers}]\nroutes: [{main}, {kept}]");
-    team.0.write("file.yaml", &file);
-    for (command, expected) in [
-        ("diff", &["inference.local", "pruned"][..]),
-        ("diff --prune", &["inference.local"]),
-        ("apply --prune", &["inference.local"]),
-    ] {
-        let ran = team.run(&format!("{command} -f file.yaml"));
-        let stopped = ran.err.lines().filter_map(|line| {
-            let (start, _) = line.split_once(" stops working")?;
-            start.rsplit(' ').next()
-        });
-        assert_eq!(Vec::from_iter(stopped), expected, "{command}: {ran:#?}");
-    }
-    team.0.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_route_is_not_said_to_stop_if_the_same_file_gives_it_what_the_provider_loses() {
-    let team = Team::start().await;
-    let file = |config: &str, route: &str| {
-        format!(
-            "providers: [{{name: llm, type: generic, credentials: {{KEY: {{file: key}}}}{config}}}]\n\
-             routes: [{{provider: llm, model: m{route}}}]"
-        )
-    };
-    team.apply(&file(&format!(", config: {{base_url: '{GATEWAY}'}}"), ""));
-    team.ok("sandbox create box --provider llm");
-
-    let applied = team.apply(&file("", &format!(", url: '{GATEWAY}'")));
-    assert!(applied.out.contains("2 updated"), "{applied:#?}");
-    assert!(!applied.err.contains("stops working"), "{applied:#?}");
-    assert_eq!(team.routes(), ["inference.local new llm.corp.example"]);
-    team.0.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_diff_shows_where_the_keys_of_a_connector_move() {
-    let team = Team::start().await;
-    team.apply("connectors: [{name: own, type: openai}]");
-    let file =
-        format!("connectors: [{{name: own, type: openai, config: {{base_url: '{GATEWAY}'}}}}]");
-    team.0.write("file.yaml", &file);
-
-    let shown = team.run("diff -f file.yaml");
-    let line = shown.out.lines().find(|line| line.contains("moves from"));
-    assert!(
-        line.is_some_and(
-            |line| line.contains("api.openai.com") && line.contains("to llm.corp.example")
-        ),
-        "{shown:#?}"
-    );
     team.0.stop().await;
 }

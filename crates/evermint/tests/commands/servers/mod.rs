@@ -8,6 +8,7 @@ mod own_issuer;
 mod profiles;
 mod stopped_routes;
 mod unused_settings;
+mod whole_runs;
 
 use std::collections::BTreeSet;
 

@@ -91,6 +91,26 @@ async fn a_proxy_for_the_vendor_is_confirmed_once() {
     team.0.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_github_app_behind_a_proxy_is_confirmed_with_the_api_of_github_com() {
+    const RESPONSE: &str = r#"{"token": "minted", "expires_at": "2099-01-01T00:00:00Z"}"#;
+    let endpoint = "https://api.github.com/app/installations/2/access_tokens";
+    let (team, _) = with_issuers(&[endpoint], RESPONSE).await;
+    let account = team.0.issuer().service_account("app@example.test").unwrap();
+    team.0.write("app.pem", account.private_key_pem.expose());
+
+    team.create(
+        "--type github-app --config app_id=1 --config installation_id=2 --credential private_key=@app.pem \
+         --config GITHUB_HOST=proxy.example --token-url https://api.github.com",
+    );
+    let hosts = team.hosts_with("minted");
+    assert!(
+        hosts.contains("proxy.example") && hosts.contains("api.github.com"),
+        "{hosts:?}"
+    );
+    team.0.stop().await;
+}
+
 /// The request and the response are those of `icp_auth.py` in ibm-watsonx-ai 1.9.2.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_recipe_for_watsonx_on_premises_mints_at_that_server() {

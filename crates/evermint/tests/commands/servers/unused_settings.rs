@@ -2,8 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use evermint_core::strategy::Strategy;
 use serde_json::json;
 
+use super::Team;
 use crate::test_env::TestEnv;
 
 const UUID: &str = "11111111-2222-3333-4444-555555555555";
@@ -34,7 +36,7 @@ async fn every_built_in_type_warns_about_an_unknown_setting() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_warning_about_material_in_a_setting_has_the_command_that_uses_it() {
-    let env = TestEnv::start().await;
+    let env = Team::start().await.0;
     let account = env.issuer().service_account("robot@example.test").unwrap();
     let pem = account.private_key_pem.expose();
     let token_url = env.issuer.token_url();
@@ -43,6 +45,15 @@ async fn the_warning_about_material_in_a_setting_has_the_command_that_uses_it() 
     env.write("key.json", &file.to_string());
 
     let client = "material: {client_id: crm}, secret_material: {client_secret: {file: secret}}";
+    let user = "material: {client_id: crm}, secret_material: {client_secret: {file: secret}, refresh_token: {file: secret}}";
+    let role = "role_arn: 'arn:aws:iam::123456789012:role/agent'";
+    let access_key = format!(
+        "material: {{{role}, access_key_id: AKIAMADEUPMADEUP0001}}, secret_material: {{secret_access_key: {{file: secret}}}}"
+    );
+    let web_identity =
+        format!("material: {{{role}}}, secret_material: {{web_identity_token: {{file: secret}}}}");
+    let pool = "material: {audience: '//iam.googleapis.com/projects/1/locations/global/workloadIdentityPools/a/providers/b'}, \
+                secret_material: {subject_token: {file: secret}}";
     env.write("secret", "crm-secret");
     #[rustfmt::skip]
     let rows = [
@@ -52,8 +63,22 @@ async fn the_warning_about_material_in_a_setting_has_the_command_that_uses_it() 
         ("oauth2-token-exchange", "secret_material: {subject_token: {file: secret}}", "client_id", "crm", "--material client_id=crm"),
         ("oauth2-jwt-bearer", "material: {assertion_issuer: me}, secret_material: {private_key: {file: key.pem}}", "subject", "ann", "--material subject=ann"),
         ("google-service-account-jwt", "secret_material: {service_account_json: {file: key.json}}", "target_audience", "app", "--material target_audience=app"),
+        ("google-authorized-user", user, "scope", "a", "--scope a"),
+        ("google-external-account", pool, "service_account_email", "a@b.example", "--material service_account_email=a@b.example"),
+        ("ibm-iam-apikey", "secret_material: {api_key: {file: secret}}", "profile_name", "agent", "--material profile_name=agent"),
+        ("aws-sts-assume-role", &access_key, "external_id", "acme", "--material external_id=acme"),
+        ("aws-sts-web-identity", &web_identity, "role_session_name", "ci", "--material role_session_name=ci"),
+        ("github-app-installation", "material: {app_id: '1', installation_id: '2'}, secret_material: {private_key: {file: key.pem}}", "repositories", "api", "--material repositories=api"),
+        ("exec", "material: {command: vault, format: plain}", "interval", "1h", "--material interval=1h"),
     ];
+
+    // A strategy whose tokens are pushed has no material.
+    for strategy in Strategy::ALL.into_iter().filter(|s| !s.is_pushed()) {
+        let name = strategy.to_string();
+        assert!(rows.iter().any(|row| row.0 == name), "{name} has no row");
+    }
     for (strategy, material, name, value, option) in rows {
+        let token_url = if strategy == "exec" { "" } else { &*token_url };
         let refresh = format!(
             "{{credential_key: T, strategy: {strategy}, token_url: '{token_url}', {material}}}"
         );

@@ -126,6 +126,27 @@ impl Team<'_> {
         expect_same("a rotation", &expected, &related(&self.pairs))
     }
 
+    /// Stores a key of a further server, and removes it again. Its `server.KEY` goes with it.
+    pub(super) async fn add_and_remove_key(&mut self) -> Result<(), String> {
+        if self.dice.one_in(3) {
+            return Ok(());
+        }
+        let before = related(&self.pairs);
+        let url = format!("https://{}", host_of("spare"));
+        self.run_complete(&format!(
+            "provider update llm --credential SPARE_KEY=key-of-spare-1 --config server.SPARE_KEY={url}"
+        ))
+        .await?;
+        self.run_complete("provider update llm --remove-credential SPARE_KEY")
+            .await?;
+
+        self.tally.removed_servers += 1;
+        if !self.shell.warnings.contains(&url) {
+            return Err("server.SPARE_KEY is forgotten without a warning".to_owned());
+        }
+        expect_same("a removed key", &before, &related(&self.pairs))
+    }
+
     /// Sets a route to a server of the present key.
     pub(super) async fn set_route(&mut self) -> Result<(), String> {
         if self.dice.one_in(2) {

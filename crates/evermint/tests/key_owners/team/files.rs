@@ -100,8 +100,8 @@ impl Team<'_> {
         self.judge().await
     }
 
-    /// Moves the key, and goes on with a file that has only the routes for the former key. This is
-    /// the last step, because it leaves the routes in a state that the team does not remember.
+    /// Moves the key, and goes on with a file that has only the routes for the former key. It comes
+    /// after the random steps, because it leaves the routes in a state that the team does not remember.
     pub(super) async fn use_outdated_routes(&mut self) -> Result<(), String> {
         let declared = self.routes.iter();
         let declared = declared.filter_map(|(name, route)| Some((*name, route.clone()?)));
@@ -153,6 +153,46 @@ impl Team<'_> {
         } else {
             Err(format!("a file takes the key to {host} silently: {said}"))
         }
+    }
+
+    /// Moves to another gateway in one run, which also gives one route to a second provider with
+    /// the former key, and prunes another.
+    pub(super) async fn hand_over_and_prune(&mut self) -> Result<(), String> {
+        if self.kind == Kind::Company || self.dice.one_in(3) {
+            return Ok(());
+        }
+        let (kind, key) = (self.kind, self.kind.key());
+        let [old, new] = self.dice.pick([["north", "south"], ["south", "north"]]);
+        let values = [old, new].map(|owner| self.new_value(owner));
+        let values = [("OLD", &*values[0]), ("NEW", &*values[1])];
+        let provider = |name: &str, variable: &str| json!({ "name": name, "type": kind.id(), "credentials": { key: { "env": variable } } });
+        let route = |name: &str, provider: &str, owner: &str| {
+            let url = kind.url_of(owner);
+            json!({ "name": name, "provider": provider, "model": "chat", "url": url, "credential_key": key })
+        };
+
+        let first = json!({
+            "providers": [provider("llm", "OLD")],
+            "routes": ["main", "kept", "pruned"].map(|name| route(name, "llm", old)),
+        });
+        let second = json!({
+            "providers": [provider("llm", "NEW"), provider("former", "OLD")],
+            "routes": [route("main", "llm", new), route("kept", "former", old)],
+        });
+        for file in [first, second] {
+            // The bundle of `box` does not show that a route works with another provider.
+            let mut routes_before = self.working_routes();
+            routes_before.retain(|name| name != "kept");
+
+            self.shell.declare(&file);
+            let line = "apply -f file.yaml --set handover --adopt --prune";
+            let outcome = self.shell.run_with(line, &values);
+            self.judge_complete(outcome).await?;
+            routes_before.remove("pruned");
+            self.check_report(&routes_before)?;
+        }
+        self.tally.handovers += 1;
+        self.expect_arrival(values[1].1, new, Some("main"))
     }
 
     /// Applies an export in an empty workspace.
@@ -247,6 +287,10 @@ impl Team<'_> {
     }
 
     async fn apply(&mut self, setup: &Setup) -> Result<(), String> {
+        if self.watch.is_some() {
+            self.judge().await?;
+        }
+        let routes_before = self.working_routes();
         let outcome = self.run_apply(setup);
 
         // A file that merely leaves out an address looks the same as one that has lost it.
@@ -258,6 +302,7 @@ impl Team<'_> {
             }
         }
         self.judge_complete(outcome).await?;
+        self.check_report(&routes_before)?;
 
         self.owner = setup.owner;
         self.source = setup.source.clone();

@@ -10,10 +10,13 @@
 //! 4. An unrelated credential changes no result.
 //! 5. Complete, correct changes succeed, and their keys arrive.
 //! 6. The remedy in a failed call works.
+//! 7. The report of `apply` agrees with the bundles before and after the whole run.
+//! 8. A setting is not forgotten or ignored without a warning.
 
 mod commands;
 mod files;
 mod remedy;
+mod report;
 mod setup;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -50,6 +53,11 @@ struct Tally {
     restored_files: usize,
     /// Files that brought a gateway's key while their `base_url` still named the vendor.
     old_vendor_urls: usize,
+    /// Routes that a report of `apply` had to name.
+    stopped_routes: usize,
+    /// Runs that gave one route to a second provider, and pruned another.
+    handovers: usize,
+    removed_servers: usize,
     exports: usize,
     trial_routes: usize,
     /// Those that took a key from a host to which no route leads, as the manual says they do.
@@ -89,6 +97,8 @@ async fn a_teams_files_and_commands_keep_each_value_with_its_server() {
         tally.arrivals,
         tally.restored_files,
         tally.old_vendor_urls,
+        tally.handovers,
+        tally.removed_servers,
         tally.exports,
         tally.trial_routes,
         tally.compared_steps,
@@ -178,6 +188,7 @@ impl<'s> Team<'s> {
             match self.dice.below(24) {
                 _ if step == STEPS => {
                     self.leave_vendor_by_route().await?;
+                    self.add_and_remove_key().await?;
                     self.apply_file_with_failing_command().await?;
                 }
                 0..=2 => self.apply_new_file().await?,
@@ -201,7 +212,8 @@ impl<'s> Team<'s> {
             self.tally.compared_steps += 1;
             expect_same("an unrelated credential", &results[step], &pairs)?;
         }
-        self.use_outdated_routes().await
+        self.use_outdated_routes().await?;
+        self.hand_over_and_prune().await
     }
 
     /// Judges each version of the bundle since the last call.

@@ -60,8 +60,8 @@ impl Diff {
         }
     }
 
-    /// Removes the warning that the route `name` stops working.
-    pub(super) fn resume_route(&mut self, name: &str) {
+    /// Removes the warning that the route `name` stops working, to make room for a better one.
+    pub(super) fn forget_stopped_route(&mut self, name: &str) {
         for route in self
             .stopped_routes
             .extract_if(.., |route| route.name == name)

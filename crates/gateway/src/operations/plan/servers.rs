@@ -81,9 +81,6 @@ impl Planner<'_> {
                 planned.replaced_keys.push(key.clone());
             }
         }
-        if provider.is_connector() && supplied.is_declaration {
-            self.describe_connector(provider, steps);
-        }
         if !self.concerns_servers(provider, &keys, &supplied, steps) {
             return omission.map_or(Ok(planned), |omission| Err(omission.error));
         }
@@ -148,9 +145,8 @@ impl Planner<'_> {
         for name in effects.restored_routes {
             steps.changes.add("stopped_route", name.as_str(), "");
         }
-        self.resume_repaired_routes(&draft, steps);
         for route in &moves.stopped_routes {
-            steps.changes.resume_route(&route.name);
+            steps.changes.forget_stopped_route(&route.name);
         }
         steps.changes.warnings.extend(moves.warnings);
         steps.changes.stopped_routes.extend(moves.stopped_routes);
@@ -165,37 +161,6 @@ impl Planner<'_> {
             refused_routes: effects.refused_routes,
             ..planned
         })
-    }
-
-    /// Reports the hosts that the settings of a stored connector add and remove. A connector has no
-    /// stored servers, so there is nothing to commit.
-    fn describe_connector(&self, connector: &Provider, steps: &mut Steps) {
-        let Some(stored) = self.stored.filter(|old| old.config != connector.config) else {
-            return;
-        };
-        let draft = |provider| Draft::in_state(self.state, &self.ports.catalog, provider);
-        let mut moves = Moves::default();
-        moves.describe(&draft(stored), &draft(connector));
-        steps.changes.destinations = moves.destinations;
-    }
-
-    /// Withdraws the warnings of earlier stages about routes that work after the whole change.
-    fn resume_repaired_routes(&self, after: &Draft<'_>, steps: &mut Steps) {
-        let (provider, destinations) = (after.provider(), after.destinations());
-        let declared = self.declared_routes();
-        for route in after.routes() {
-            let headers = route.upstream.headers.values();
-            let in_headers = headers.flat_map(|header| &header.credential);
-            let token = route.token(provider);
-            let mut keys = token.into_iter().chain(in_headers);
-            if declared.contains(&route.name)
-                && token.is_some()
-                && keys.all(|key| provider.credentials.contains(key))
-                && destinations.upstream(route).is_ok()
-            {
-                steps.changes.resume_route(route.name.as_str());
-            }
-        }
     }
 
     /// Applies the change to a copy of `before`: first the settings and the credentials, then the

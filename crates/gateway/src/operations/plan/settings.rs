@@ -1,11 +1,12 @@
 //! Checks a provider's settings, so that none is stored that would silently have no effect.
 
 use evermint_core::command::Refusal;
-use evermint_core::destinations::{ALLOW_VENDOR_HOSTS, SERVER_PREFIX};
-use evermint_core::profile::Format;
+use evermint_core::destinations::{ALLOW_VENDOR_HOSTS, SERVER_PREFIX, server_setting};
+use evermint_core::id::CredentialKey;
 use evermint_core::profile::binding::Binding;
 use evermint_core::profile::login::setting;
 use evermint_core::profile::refresh::RefreshRequest;
+use evermint_core::profile::{Format, Profile};
 use evermint_core::provider::Provider;
 use evermint_core::suggest;
 use evermint_core::suggestion::inert;
@@ -63,7 +64,6 @@ impl Planner<'_> {
                 value
                     .parse::<UpstreamUrl>()
                     .map_err(|problem| error::invalid_field(&entry("config", name), problem))?;
-                self.check_server_of_user_keys(provider, name, value)?;
                 continue;
             }
 
@@ -115,6 +115,7 @@ impl Planner<'_> {
                 inert(name)
             ));
         }
+        self.check_server_of_user_keys(provider)?;
         Ok(warnings)
     }
 
@@ -186,40 +187,29 @@ impl Planner<'_> {
         format!("{} removes it", command.in_workspace(&provider.workspace))
     }
 
-    /// Refuses a new `server.KEY` with which the keys of a connector's users could reach no model.
-    /// The setting leads no calls anywhere, and the connector's routes cannot have a URL.
-    fn check_server_of_user_keys(
-        &self,
-        connector: &Provider,
-        name: &str,
-        url: &str,
-    ) -> Result<(), Error> {
+    /// Refuses a change after which `server.KEY` lets the keys of a connector's users reach no
+    /// model. The setting leads no calls anywhere, and the connector's routes cannot have a URL.
+    fn check_server_of_user_keys(&self, connector: &Provider) -> Result<(), Error> {
         let Some((key, profile)) = self.user_key().zip(self.profile) else {
             return Ok(());
         };
-        let stored = self.stored.and_then(|stored| stored.config.get(name));
-
-        // A connector that has keys refuses any change of their server, with its own remedy.
-        if stored.is_some_and(|stored| stored == url) || self.has_user_keys() {
-            return Ok(());
-        }
-
         let mut settings = profile.inference.iter().flat_map(|api| &api.base_url_from);
-        let Some((base_url, address)) = settings.next().zip(Binding::below(url)) else {
+        let Some(base_url) = settings.next() else {
             return Ok(());
         };
-        let upstream = profile.upstream(&connector.config, "model", Some(key));
-        let api = upstream.ok().and_then(|api| Binding::below(&api.base_url));
-        let endpoints = profile.bindings(&connector.config);
-        let mut known = endpoints.iter().chain(&api);
-        if known.any(|known| known.has_host_of(&address)) {
+
+        // A connector that has keys refuses any change of their server, with its own remedy.
+        let unreached = unreached_server(profile, connector, key);
+        let stored = (self.stored).and_then(|stored| unreached_server(profile, stored, key));
+        if unreached.is_none() || unreached == stored || self.has_user_keys() {
             return Ok(());
         }
 
         let problem = format!(
             "leads no calls to that server, so the users' keys would reach no host; give the URL as {base_url}"
         );
-        Err(error::invalid_field(&entry("config", name), &problem))
+        let field = entry("config", &server_setting(key));
+        Err(error::invalid_field(&field, &problem))
     }
 
     /// Whether the change is about a connector in which users have stored keys.
@@ -311,4 +301,20 @@ impl Planner<'_> {
             })
         })
     }
+}
+
+/// The server in a connector's setting `server.KEY`, if neither an endpoint nor its API is there.
+fn unreached_server(
+    profile: &Profile,
+    connector: &Provider,
+    key: &CredentialKey,
+) -> Option<Binding> {
+    let server = Binding::below(connector.config.get(&server_setting(key))?)?;
+    let upstream = profile.upstream(&connector.config, "model", Some(key));
+    let api = upstream.ok().and_then(|api| Binding::below(&api.base_url));
+
+    let endpoints = profile.bindings(&connector.config);
+    let mut known = endpoints.iter().chain(&api);
+    let is_reached = known.any(|known| known.has_host_of(&server));
+    (!is_reached).then_some(server)
 }

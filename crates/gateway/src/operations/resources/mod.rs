@@ -1,5 +1,6 @@
 //! Makes objects match their declarations, for `evermint apply`.
 
+mod comparison;
 mod listing;
 mod profile;
 pub(crate) mod sets;

@@ -5,7 +5,7 @@ mod export;
 mod objects;
 mod routes;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use evermint_core::id::Workspace;
@@ -61,12 +61,16 @@ impl Resources for Services {
         if request.adopt || !request.set.is_empty() {
             fields.text("set", &request.set, SET_MAX);
         }
+        let pruned_routes = fields.list("pruned_routes", &request.pruned_routes, RESOURCES_MAX);
         let workspace = fields.finish(|| workspace)?;
 
         call.require(Role::Maintainer, &workspace)?;
         self.operations.replica.catch_up().await?;
         self.operations.require_feature(Feature::Apply)?;
-        let operations = Arc::new(if request.dry_run {
+        let compares = request.dry_run && request.compare;
+        let operations = Arc::new(if compares {
+            self.operations.on_preview()
+        } else if request.dry_run {
             self.operations.on_copy()
         } else {
             self.operations.for_set(request.set.clone())
@@ -76,7 +80,9 @@ impl Resources for Services {
         } else {
             Probe::ForSettings
         };
-        let routes = DeclaredRoutes::new(&request.resources, operations.replica.latest());
+        let before = operations.replica.latest();
+        let declared = declared_providers(&request.resources);
+        let routes = DeclaredRoutes::new(&request.resources, Arc::clone(&before));
         let run = Run {
             routes: &routes,
             replaced_keys: &ReplacedKeys(request.replaced_keys.into_iter().collect()),
@@ -118,7 +124,18 @@ impl Resources for Services {
         } else {
             BTreeMap::new()
         };
-        Ok(Response::new(v1::ApplyResourcesResponse { results, room }))
+
+        // A run that fails somewhere has no end to compare with.
+        let mut comparison = None;
+        let is_complete = results.iter().all(|result| result.problems.is_empty());
+        if compares && is_complete && run.delete_routes(pruned_routes).await.is_ok() {
+            comparison = (run.services.operations).compare(&before, &workspace, &declared);
+        }
+        Ok(Response::new(v1::ApplyResourcesResponse {
+            results,
+            room,
+            comparison,
+        }))
     }
 
     async fn export_resources(
@@ -144,6 +161,14 @@ fn stage_of(resource: &v1::Resource) -> usize {
     } else {
         resource.route.as_ref().map_or(3, routes::stage_of)
     }
+}
+
+/// The names of the providers and connectors among `resources`.
+fn declared_providers(resources: &[v1::Resource]) -> BTreeSet<String> {
+    let providers = resources.iter().flat_map(|resource| &resource.provider);
+    let connectors = resources.iter().flat_map(|resource| &resource.connector);
+    let names = providers.map(|provider| &provider.name);
+    names.chain(connectors.map(|c| &c.name)).cloned().collect()
 }
 
 /// Checks the role and the scope of the method that takes `M`.

@@ -237,6 +237,17 @@ impl Run<'_> {
         Ok(result(old.is_none(), changes))
     }
 
+    /// Deletes routes, as `--prune` does after the declarations.
+    pub(super) async fn delete_routes(self, names: Vec<Name>) -> Result<(), Error> {
+        let operations = &self.services.operations;
+        for name in names {
+            allow::<v1::DeleteRouteRequest>(self.call)?;
+            let workspace = self.workspace.clone();
+            operations.delete_route(self.call, workspace, name).await?;
+        }
+        Ok(())
+    }
+
     fn stored_route<'s>(self, state: &'s State, name: &Name) -> Option<&'s Route> {
         let key = (self.workspace.clone(), name.clone());
         state.routes.get(&key).map(|route| &**route)
