@@ -28,6 +28,13 @@ const SAME_RESOURCE: [&[&str]; 8] = [
     &["cognitiveservices.azure.com", "ai.azure.com", "7d312290-28c8-473c-a0ed-8e53749b6d6d"],
 ];
 
+/// The domains of the services that take tokens of Microsoft Entra.
+#[rustfmt::skip]
+const MICROSOFT_DOMAINS: [&str; 12] = [
+    ".azure.com", ".azure.net", ".azure.us", ".azure.cn", ".windows.net", ".usgovcloudapi.net",
+    ".chinacloudapi.cn", ".microsoft.com", ".microsoft.us", ".dynamics.com", ".office.com", ".sharepoint.com",
+];
+
 /// Refuses `requested` if the token of `credential` is known to be for another resource of
 /// Microsoft Entra.
 pub(super) fn check_azure(
@@ -44,7 +51,8 @@ pub(super) fn check_azure(
     refuse_unless(fits, credential.provider(), &minted, requested)
 }
 
-/// The sandbox's Entra token that is known to be for `requested`.
+/// The sandbox's Entra token that is known to be for `requested`. A user's login counts only if no
+/// other token does.
 pub(super) fn choose_azure<'a>(
     snapshot: &'a Snapshot,
     requested: &str,
@@ -56,8 +64,17 @@ pub(super) fn choose_azure<'a>(
     }
 
     let name = normalize_resource(requested);
-    let mut matching = azure::entra_tokens(snapshot)
-        .filter(|token| current_resources(*token).any(|own| is_same(&own, &name)));
+    let mut matching = Vec::from_iter(
+        azure::entra_tokens(snapshot)
+            .filter(|token| current_resources(*token).any(|own| is_same(&own, &name))),
+    );
+    if matching.is_empty() {
+        let logins = login_resources(snapshot).into_iter();
+        let logins = logins.filter(|(_, own)| is_same(own, &name));
+        matching.extend(logins.map(|(login, _)| login));
+    }
+
+    let mut matching = matching.into_iter();
     let first = matching.next();
     let first = first.ok_or_else(|| MetadataProblem::NoAudience(requested.to_owned()))?;
 
@@ -76,7 +93,30 @@ pub(super) fn known_azure_resources(snapshot: &Snapshot) -> BTreeSet<String> {
     let listed = SAME_RESOURCE.iter().flat_map(|names| names.iter());
     let listed = listed.map(|name| (*name).to_owned());
     let own = azure::entra_tokens(snapshot).flat_map(current_resources);
-    listed.chain(own).collect()
+    let of_logins = login_resources(snapshot).into_iter().map(|(_, own)| own);
+    listed.chain(own).chain(of_logins).collect()
+}
+
+/// Each login with each of its normalized resources. Only a resource of Microsoft shows that a login
+/// is at Entra, because the scopes of other issuers can be URLs too.
+fn login_resources(snapshot: &Snapshot) -> Vec<(Credential<'_>, String)> {
+    const GRAPH: &str = "graph.microsoft.com";
+    let is_microsofts = |name: &String| {
+        group(name).is_some() || MICROSOFT_DOMAINS.iter().any(|end| name.ends_with(end))
+    };
+
+    let mut found = Vec::new();
+    for login in snapshot.credentials().filter(|c| !c.scopes().is_empty()) {
+        let mut resources = Vec::from_iter(current_resources(login));
+
+        // Graph's scopes need no resource, and the token of a personal account is no JWT.
+        if resources.is_empty() && login.endpoint(GRAPH, 443).is_some() {
+            resources.push(GRAPH.to_owned());
+        }
+        let resources = resources.into_iter().filter(is_microsofts);
+        found.extend(resources.map(|resource| (login, resource)));
+    }
+    found
 }
 
 /// The normalized resources of a credential with its current token.

@@ -36,7 +36,7 @@ pub(super) fn choose<'a>(
     let tokens = vertex::google_tokens(snapshot);
     let has_all = |token: &&Credential<'_>| {
         let mut requested = requested.iter();
-        requested.all(|scope| token.scopes().iter().any(|own| own == scope))
+        requested.all(|scope| token.scopes().iter().any(|own| short(own) == short(scope)))
     };
     if let Some(token) = tokens.iter().find(has_all) {
         return Ok(*token);
@@ -83,6 +83,11 @@ pub(crate) fn for_host<'a>(
     };
     let mut tokens = vertex::google_tokens(snapshot).into_iter();
     tokens.find(|token| token.endpoint(host, port).is_some() && !lacks_scope(token))
+}
+
+/// A scope with `email` and `profile` in their short forms. Google grants them in the long ones.
+fn short(scope: &str) -> &str {
+    scope.trim_start_matches("https://www.googleapis.com/auth/userinfo.")
 }
 
 fn is_for_storage(scope: &str) -> bool {

@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use evermint_core::attachment::Attachment;
 use evermint_core::bundle::{AttachedInput, Inputs, RouteInput};
+use evermint_core::connector::LOGIN_SCOPE;
 use evermint_core::credential::{Credential, Verdict};
 use evermint_core::environment::{Environment, Problem, SecretPart, environment};
 use evermint_core::id::{CredentialId, CredentialKey, Position};
@@ -282,13 +283,17 @@ fn add_granted_scopes(bundle: &mut v1::Bundle, environment: &Environment) {
         }
 
         // An issuer that names no scopes has granted those of the login (RFC 6749 §5.1).
-        let of_login = part
-            .provider
-            .config
-            .get(setting::SCOPES)
+        let of_login = (part.provider.config.get(setting::SCOPES))
+            .or(refresh.config.material.get(LOGIN_SCOPE))
             .map(String::as_str);
         let granted = refresh.granted_scopes().or(of_login).unwrap_or_default();
-        encoded.scopes = granted.split_whitespace().map(str::to_owned).collect();
+
+        // Of Entra's `RESOURCE/.default`, only the resource stays. Agents take that scope for the
+        // mark of an application, which has precedence over a login.
+        let scopes = granted.split_whitespace();
+        encoded.scopes = scopes
+            .map(|scope| scope.trim_end_matches(".default").to_owned())
+            .collect();
     }
 }
 
