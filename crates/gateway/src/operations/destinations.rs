@@ -120,6 +120,11 @@ impl Moves {
                     server_setting(key)
                 ));
             }
+            if !pair.added.is_empty() && new.for_key(key).all().is_empty() {
+                self.warnings.push(format!(
+                    "{key} is sent nowhere until a route leads to its new server"
+                ));
+            }
             self.destinations.push(destination_change(provider, pair));
         }
         pairs

@@ -72,3 +72,43 @@ async fn removing_a_credential_reports_the_server_that_is_forgotten_with_it() {
     assert!(removed.err.contains(&warning), "{removed:#?}");
     team.0.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_key_of_another_azure_resource_does_not_go_to_the_stored_endpoint() {
+    let team = Team::start().await;
+    team.ok(
+        "AZURE_OPENAI_ENDPOINT=https://acme.openai.azure.cn AZURE_OPENAI_API_KEY=old \
+         provider create llm --type azure-openai --from-existing",
+    );
+    team.ok("sandbox create box --provider llm");
+    let update = "provider update llm --credential AZURE_OPENAI_API_KEY=new --config";
+    let remedy = "endpoint=https://other.openai.azure.cn";
+
+    let refused = team.run(&format!("{update} resource=other"));
+    assert!(refused.err.contains(remedy), "{refused:#?}");
+    assert!(team.hosts_with("new").is_empty());
+
+    let warned = team.ok("provider update llm --config resource=other");
+    assert!(warned.err.contains(remedy), "{warned:#?}");
+
+    team.ok(&format!("{update} {remedy}"));
+    let hosts = team.hosts_with("new");
+    assert!(hosts.contains("other.openai.azure.cn"), "{hosts:?}");
+    assert!(!hosts.contains("acme.openai.azure.cn"), "{hosts:?}");
+    team.0.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_move_to_a_server_without_a_route_says_that_no_call_gets_the_key() {
+    const WARNING: &str = "OPENAI_API_KEY is sent nowhere until a route";
+    for (setting, is_unused) in [("server.OPENAI_API_KEY", true), ("base_url", false)] {
+        let team = Team::start().await;
+        team.create("--type openai --credential OPENAI_API_KEY=old");
+        let moved = team.ok(&format!(
+            "provider update llm --credential OPENAI_API_KEY=new --config {setting}={GATEWAY}"
+        ));
+        assert_eq!(team.hosts_with("new").is_empty(), is_unused);
+        assert_eq!(moved.err.contains(WARNING), is_unused, "{moved:#?}");
+        team.0.stop().await;
+    }
+}

@@ -71,6 +71,15 @@ impl Team {
         ran
     }
 
+    /// Runs the first command that a message suggests, with the file `key` for each secret.
+    #[track_caller]
+    fn follow(&self, said: &CommandResult) -> CommandResult {
+        let command = said.err.split('`').nth(1);
+        let command = command.and_then(|command| command.strip_prefix("evermint "));
+        let command = command.unwrap_or_else(|| panic!("no command in {said:#?}"));
+        self.ok(&command.replace("@FILE", "@key").replace('\'', ""))
+    }
+
     fn apply(&self, text: &str) -> CommandResult {
         self.0.write("key", "new");
         self.0.write("file.yaml", text);

@@ -58,6 +58,7 @@ async fn the_vendors_issuer_gets_no_secret_of_a_provider_with_its_own_server() {
         format!("{create} github-app {app} --config GITHUB_HOST=corp.example"),
         format!("{create} github-user {grant}"),
         format!("{create} gitlab {grant}"),
+        format!("{create} gitlab {}", grant.replace("server.T", "base_url")),
         format!("{create} bitbucket {grant}"),
         format!("{create} atlassian {grant}"),
     ] {
@@ -74,13 +75,14 @@ async fn the_vendors_issuer_gets_no_secret_of_a_provider_with_its_own_server() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_proxy_for_the_vendor_is_confirmed_once() {
+async fn a_proxy_for_the_vendor_is_confirmed_with_each_secret() {
     let (team, requests) = with_issuers(&[IAM], TOKEN).await;
     team.ok(&format!(
         "WATSONX_APIKEY=first WATSONX_URL=https://proxy.example \
          provider create p --type watsonx --from-existing --token-url {IAM}"
     ));
-    team.ok("provider update p --credential api_key=second");
+    team.0.write("key", "second");
+    team.follow(&team.run("provider update p --credential api_key=@key"));
     assert!(team.ok("export").out.contains(IAM));
 
     let moved = team
@@ -88,6 +90,53 @@ async fn a_proxy_for_the_vendor_is_confirmed_once() {
     assert!(moved.err.contains("watsonx on premises"), "{moved:#?}");
     let requests = requests.lock().unwrap().concat();
     assert!(requests.contains("second") && !requests.contains("third"));
+    team.0.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_secret_that_follows_its_server_in_a_later_change_does_not_reach_the_vendor() {
+    let (team, requests) = with_issuers(&[IAM], TOKEN).await;
+    team.create("--type watsonx --credential api_key=first");
+    team.ok("provider rotate llm --wait");
+    team.ok("provider update llm --config WATSONX_URL=https://cpd.example");
+
+    let updated = team.run("provider update llm --credential api_key=new");
+    assert!(updated.err.contains("watsonx on premises"), "{updated:#?}");
+    let file = "providers: [{name: llm, type: watsonx, credentials: {api_key: {file: key}}, \
+                config: {WATSONX_URL: 'https://cpd.example'}}]";
+    let applied = team.apply(file);
+    let said = applied.out + &applied.err;
+    assert!(said.contains("set refresh.token_url to"), "{said}");
+    assert!(!requests.lock().unwrap().concat().contains("=new"));
+
+    let confirmed = format!(", refresh: {{token_url: '{IAM}'}}}}]");
+    team.apply(&file.replace("}]", &confirmed)).succeeds();
+    assert!(requests.lock().unwrap().concat().contains("=new"));
+    team.0.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_secret_for_a_national_cloud_does_not_reach_the_public_entra() {
+    let url = |host| format!("https://{host}/t/oauth2/v2.0/token");
+    let authorities = ["login.microsoftonline.com", "login.microsoftonline.us"].map(url);
+    let (team, requests) = with_issuers(&authorities.each_ref().map(|url| &**url), TOKEN).await;
+    let create = |cloud| {
+        format!(
+            "provider create p --type azure-openai --config endpoint=https://acme.openai.azure.{cloud} \
+             --config tenant_id=t --config client_id=c --credential client_secret=made-up"
+        )
+    };
+
+    let government = "authority_host=login.microsoftonline.us";
+    let china = "authority_host=login.partner.microsoftonline.cn";
+    for (cloud, setting) in [("us", government), ("cn", china)] {
+        let ran = team.run(&create(cloud));
+        assert!(ran.code != Some(0) && ran.err.contains(setting), "{ran:#?}");
+    }
+    assert_eq!(*requests.lock().unwrap(), [""; 0]);
+
+    team.ok(&format!("{} --config {government}", create("us")));
+    team.ok("provider update p --credential client_secret=rotated");
     team.0.stop().await;
 }
 

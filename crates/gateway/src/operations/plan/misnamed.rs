@@ -94,7 +94,7 @@ impl Planner<'_> {
         .to_string()
     }
 
-    fn is_declared_material(&self, name: &str) -> bool {
+    pub(super) fn is_declared_material(&self, name: &str) -> bool {
         let credentials = self.profile.iter().flat_map(|profile| &profile.credentials);
         credentials
             .flat_map(|c| &c.refresh)

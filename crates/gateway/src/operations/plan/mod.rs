@@ -28,6 +28,7 @@ pub(crate) mod misnamed;
 mod normalize;
 mod own_issuer;
 pub(crate) mod refresh;
+mod remedy;
 mod servers;
 mod settings;
 mod stages;
@@ -261,12 +262,14 @@ impl<'a> Planner<'a> {
         let (merged, values) = self.merge(provider, &removals)?;
         let similar_names =
             self.check_static_names(&merged.provider, &merged.refreshes, &values)?;
+        let unused_resource = self.check_azure_resource(&merged.provider, &values)?;
         let added = self.added_by_settings(&merged.provider)?;
 
         let requested = self.add_login_values(self.select_tenant(merged))?;
         let mut role = self.role(&requested);
         let mut draft = self.draft(requested)?;
         draft.warnings.extend(similar_names);
+        draft.warnings.extend(unused_resource);
 
         // Before the user has logged in, there is nothing to store.
         let is_preview = self.intent.login == Some(LoginStep::Begin);

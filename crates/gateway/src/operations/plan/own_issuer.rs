@@ -3,17 +3,22 @@
 //! Some vendors also sell their service for installation on premises, where it issues its own
 //! tokens. If a setting names such a server while the token endpoint stays the vendor's, the secret
 //! is probably not the vendor's. The server may also be a proxy that passes on the vendor's tokens,
-//! so the operator can confirm the endpoint by giving it.
+//! so the operator can confirm the endpoint by giving it. Each new secret needs that confirmation,
+//! because a rotation behind a proxy looks the same as the last step of a move to such a server.
+//!
+//! Microsoft's national clouds have their own issuers too.
 
 use evermint_core::destinations::server_setting;
 use evermint_core::id::CredentialKey;
 use evermint_core::network::is_loopback;
-use evermint_core::profile::binding::Binding;
+use evermint_core::profile::login::setting;
 use evermint_core::profile::{Format, Profile};
 use evermint_core::provider::Provider;
 
 use super::Planner;
+use super::normalize::Omitted;
 use super::refresh::PlannedRefresh;
+use super::remedy::{configure_again, host_of};
 use crate::error::{self, Error};
 
 /// A type whose service can run on a customer's own server.
@@ -37,6 +42,19 @@ const SELF_HOSTED: &[SelfHosted] = &[
     SelfHosted { id: "ibm-watsonx", domains: &["ibm.com", "ibmforusgov.com"], remedy: "use the type generic-oauth2, as under \"watsonx on premises\" in docs/guides/clouds.md" },
 ];
 
+/// The material that selects the cloud of Microsoft Entra.
+const AUTHORITY: &str = "authority_host";
+const PUBLIC_AUTHORITY: &str = "login.microsoftonline.com";
+
+/// The domains of Microsoft's national clouds, each with the host of its own Entra.
+const NATIONAL_CLOUDS: [(&str, &str); 5] = [
+    (".azure.us", "login.microsoftonline.us"),
+    (".microsoftdynamics.us", "login.microsoftonline.us"),
+    (".appsplatform.us", "login.microsoftonline.us"),
+    (".azure.cn", "login.partner.microsoftonline.cn"),
+    (".dynamics.cn", "login.partner.microsoftonline.cn"),
+];
+
 impl Planner<'_> {
     /// Refuses a new secret for the vendor's issuer if the credential is for another server.
     pub(super) fn check_own_issuer(
@@ -45,9 +63,6 @@ impl Planner<'_> {
         new: &PlannedRefresh,
     ) -> Result<(), Error> {
         let Some(profile) = self.profile else {
-            return Ok(());
-        };
-        let Some(service) = SELF_HOSTED.iter().find(|s| s.id == profile.id.as_str()) else {
             return Ok(());
         };
 
@@ -63,74 +78,113 @@ impl Planner<'_> {
             return Ok(());
         }
 
-        let key = &new.id.key;
-        let Some(host) = service.own_host(profile, provider, key) else {
-            return Ok(());
-        };
+        let hosts = self.named_hosts(profile, provider, &new.id.key);
         let policy = &self.ports.policy;
         let endpoints = policy.endpoints(&new.plan.config, &new.plan.secrets);
         let mut issuers = endpoints.iter().filter_map(|url| host_of(url));
-        let Some(issuer) = issuers.find(|host| service.is_vendors(host)) else {
-            return Ok(());
-        };
-
-        // A secret of a provider that has minted with this pair of hosts is merely rotated.
-        let credential = self.state.credentials.get(&new.id);
-        let old = credential.and_then(|credential| credential.refresh.as_ref());
-        let has_minted = old.is_some_and(|old| old.last_mint_at.is_some()) && !new.is_moved;
-        let old_host = (self.stored).and_then(|stored| service.own_host(profile, stored, key));
-        if has_minted && old_host.as_ref() == Some(&host) {
-            return Ok(());
+        if self.is_declared_material(AUTHORITY) && issuers.clone().any(|at| at == PUBLIC_AUTHORITY)
+        {
+            return self.check_national_cloud(new, hosts);
         }
 
-        let url = match new.plan.config.token_url.as_str() {
-            "" => format!("https://{issuer}"),
-            url => url.to_owned(),
+        let Some(service) = SELF_HOSTED.iter().find(|s| s.id == profile.id.as_str()) else {
+            return Ok(());
         };
+        // A local address counts as a proxy.
+        let is_own = |host: &&String| !service.is_vendors(host) && !is_loopback(host);
+        let issuer = issuers.find(|host| service.is_vendors(host));
+        let Some((host, issuer)) = hosts.iter().find(is_own).zip(issuer) else {
+            return Ok(());
+        };
+
         let problem = format!(
             "is at {issuer}, which would get the secret, although the provider's server is {host}. \
-             If that server issues its own tokens, {}. If it takes those of {issuer}, add \
-             --token-url {url}",
-            service.remedy
+             If that server issues its own tokens, {}. If it takes those of {issuer}, {}",
+            service.remedy,
+            self.confirmation(provider, new, &issuer)
         );
         Err(error::invalid_field("token_url", &problem))
     }
-}
 
-impl SelfHosted {
-    /// A host outside of the vendor's domains that a setting names for the credential. A local
-    /// address counts as a proxy.
-    fn own_host(
+    /// Refuses the default cloud of Entra if one of `hosts` or a scope is in a national one.
+    fn check_national_cloud(
+        &self,
+        new: &PlannedRefresh,
+        mut hosts: Vec<String>,
+    ) -> Result<(), Error> {
+        let material = self.change.refreshes.iter().flat_map(|r| r.material.keys());
+        if self.change.given().chain(material).any(|n| n == AUTHORITY) {
+            return Ok(());
+        }
+
+        let config = &new.plan.config;
+        let scopes = config
+            .scopes
+            .iter()
+            .chain(config.material.get("param.scope"));
+        hosts.extend(scopes.filter_map(|scope| host_of(scope)));
+        for (domain, authority) in NATIONAL_CLOUDS {
+            if let Some(host) = hosts.iter().find(|host| host.ends_with(domain)) {
+                let problem = format!(
+                    "is {PUBLIC_AUTHORITY}, which would get the secret, although {host} is in \
+                     another cloud; add the setting {AUTHORITY}={authority}"
+                );
+                return Err(error::invalid_field(AUTHORITY, &problem));
+            }
+        }
+        Ok(())
+    }
+
+    /// The hosts that settings name for the credential. A new setting also counts if it only looks
+    /// like an address, because the operator has probably misnamed it.
+    fn named_hosts(
         &self,
         profile: &Profile,
         provider: &Provider,
         key: &CredentialKey,
-    ) -> Option<String> {
+    ) -> Vec<String> {
         let is_address = |name: &str| {
             let mut settings = profile.config.iter();
             name == server_setting(key)
                 || profile.is_base_url(name)
                 || settings.any(|setting| setting.format == Format::Host && setting.is_called(name))
         };
-        let addresses = provider.config.iter().filter(|(name, _)| is_address(name));
-        addresses
+        let is_misnamed = |name: &str| {
+            let lower = name.to_ascii_lowercase();
+            (lower.ends_with("host") || lower.ends_with("url"))
+                && !setting::ALL.contains(&name)
+                && self.stored.is_none_or(|old| !old.config.contains_key(name))
+        };
+        let settings = provider.config.iter();
+        settings
+            .filter(|(name, _)| is_address(name) || is_misnamed(name))
             .filter_map(|(_, address)| host_of(address))
-            .find(|host| !self.is_vendors(host) && !is_loopback(host))
+            .collect()
     }
 
+    /// How this kind of request confirms the token endpoint at `issuer`.
+    fn confirmation(&self, provider: &Provider, new: &PlannedRefresh, issuer: &str) -> String {
+        let url = match new.plan.config.token_url.as_str() {
+            "" => format!("https://{issuer}"),
+            url => url.to_owned(),
+        };
+        if self.intent.omitted == Omitted::Removed {
+            format!("set refresh.token_url to {url} in the file")
+        } else if self.intent.is_patch() {
+            let given = new.plan.secrets.keys().filter(|s| !new.kept.contains(*s));
+            let command = configure_again(provider, &new.id.key, &new.plan.config, given);
+            let command = command.with("--token-url", url);
+            let command = command.in_workspace(&provider.workspace);
+            format!("give the secret with {command}")
+        } else {
+            format!("add --token-url {url}")
+        }
+    }
+}
+
+impl SelfHosted {
     fn is_vendors(&self, host: &str) -> bool {
         let mut domains = self.domains.iter();
         domains.any(|domain| host == *domain || host.ends_with(&format!(".{domain}")))
     }
-}
-
-/// The host of a URL or of a bare host, in lower case.
-fn host_of(address: &str) -> Option<String> {
-    let address = address.trim();
-    let binding = match address {
-        "" => None,
-        url if url.contains("://") => Binding::below(url),
-        host => Binding::below(&format!("https://{host}")),
-    };
-    Some(binding?.host)
 }

@@ -8,18 +8,21 @@ use evermint_core::profile::login::setting;
 use evermint_core::profile::refresh::RefreshRequest;
 use evermint_core::profile::{Format, Profile};
 use evermint_core::provider::Provider;
-use evermint_core::suggest;
 use evermint_core::suggestion::inert;
 use evermint_core::upstream::UpstreamUrl;
 use evermint_core::version::Feature;
 
 use super::Planner;
 use super::refresh::PlannedRefresh;
+use super::remedy::host_of;
+use super::values::StaticValues;
 use crate::error::{self, Error};
 use crate::validate::entry;
 
 /// The setting of `azure-openai` that tells the cloud of its resource.
 pub(super) const AZURE_DOMAIN: &str = "AZURE_OPENAI_DOMAIN";
+const AZURE_RESOURCE: &str = "AZURE_OPENAI_RESOURCE";
+const AZURE_ENDPOINT: &str = "AZURE_OPENAI_ENDPOINT";
 
 impl Planner<'_> {
     /// Records the cloud of an Azure endpoint that is stored as the name of its resource. In the
@@ -40,6 +43,50 @@ impl Planner<'_> {
             let domain = "azure.com".to_owned();
             provider.config.insert(AZURE_DOMAIN.to_owned(), domain);
         }
+    }
+
+    /// Returns a warning if a new name of an Azure resource has no effect, because the provider's
+    /// endpoint is that of another resource.
+    ///
+    /// # Errors
+    /// If a new key would go to that endpoint, although the request names only the resource.
+    pub(super) fn check_azure_resource(
+        &self,
+        provider: &Provider,
+        values: &StaticValues,
+    ) -> Result<Option<String>, Error> {
+        let value_in = |provider: &Provider, name| {
+            let (value, _) = self.profile?.config_value(&provider.config, name)?;
+            Some(value.to_ascii_lowercase())
+        };
+        let is_given = |name| {
+            let mut given = self.change.config.keys();
+            given.any(|other| self.is_same_setting(name, other))
+        };
+
+        let host = value_in(provider, AZURE_ENDPOINT).and_then(|url| host_of(&url));
+        let Some((resource, host)) = value_in(provider, AZURE_RESOURCE).zip(host) else {
+            return Ok(None);
+        };
+        let Some((name, domain)) = host.split_once('.') else {
+            return Ok(None);
+        };
+        if !is_given(AZURE_RESOURCE) || !domain.contains(".azure.") || name == resource {
+            return Ok(None);
+        }
+
+        let problem = format!("has no effect while the provider's endpoint is at {host}");
+        let remedy = format!("give the setting endpoint=https://{resource}.{domain} with the key");
+        let mut keys = values.keys();
+        if !is_given(AZURE_ENDPOINT)
+            && keys.any(|key| !provider.config.contains_key(&server_setting(key)))
+        {
+            let problem = format!("{problem}, which would get the new key; {remedy}");
+            return Err(error::invalid_field(&entry("config", "resource"), &problem));
+        }
+        Ok(Some(format!(
+            "resource {problem}; to use {resource}, {remedy}"
+        )))
     }
 
     /// Checks the new settings that the profile does not know. One that looks like a base URL is
@@ -117,74 +164,6 @@ impl Planner<'_> {
         }
         self.check_server_of_user_keys(provider)?;
         Ok(warnings)
-    }
-
-    /// What gives an unknown setting the effect that it probably should have.
-    fn remedy(
-        &self,
-        provider: &Provider,
-        refreshes: &[PlannedRefresh],
-        name: &str,
-        value: &str,
-    ) -> String {
-        let planned = refreshes
-            .iter()
-            .map(|new| (&new.id.key, new.plan.config.strategy));
-        let stored = self.credentials().filter_map(|credential| {
-            let strategy = credential.refresh.as_ref()?.config.strategy;
-            Some((&credential.id.key, strategy))
-        });
-
-        let policy = &self.ports.policy;
-        let owner = &provider.name;
-        for (key, strategy) in planned.chain(stored) {
-            let is_material = policy.takes(strategy, name);
-            let command = if provider.is_connector() {
-                match name {
-                    "scope" | "scopes" => suggest!("connector update {} --scope SCOPE", owner),
-                    _ => continue,
-                }
-            } else if is_material && policy.is_secret(strategy, name) {
-                suggest!(
-                    "provider refresh configure {} --credential-key {} --secret-material {}=@FILE",
-                    owner,
-                    key,
-                    name
-                )
-            } else if is_material {
-                suggest!(
-                    "provider refresh configure {} --credential-key {} --material {}",
-                    owner,
-                    key,
-                    format!("{name}={}", inert(value))
-                )
-            } else {
-                match name {
-                    "scope" | "scopes" => suggest!(
-                        "provider refresh configure {} --credential-key {} --scope {}",
-                        owner,
-                        key,
-                        inert(value)
-                    ),
-                    "revoke_url" => suggest!(
-                        "provider refresh configure {} --credential-key {} --revoke-url {}",
-                        owner,
-                        key,
-                        inert(value)
-                    ),
-                    _ => continue,
-                }
-            };
-            let command = command.in_workspace(&provider.workspace);
-            return format!("to use it for the token {key}, run {command}");
-        }
-
-        let command = if provider.is_connector() {
-            suggest!("connector update {} --remove-config {}", owner, inert(name))
-        } else {
-            suggest!("provider update {} --remove-config {}", owner, inert(name))
-        };
-        format!("{} removes it", command.in_workspace(&provider.workspace))
     }
 
     /// Refuses a change after which `server.KEY` lets the keys of a connector's users reach no
