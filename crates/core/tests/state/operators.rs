@@ -646,7 +646,8 @@ fn refused_calls_and_copied_tokens_push_out_no_other_security_record() {
 
     // Refusals leave with the changes around them, and so make room for new ones.
     assert_eq!(refuse(&mut w, "late"), Trail::Routine);
-    for id in 200..301 {
+    // One command drops at most 64 records, so the last of the 100 refusals needs a further one.
+    for id in 200..302 {
         w.done(create_provider(id, &format!("p{id}")));
     }
     assert_eq!(w.state.audit_numbers(Trail::Security).len(), 100);

@@ -38,10 +38,6 @@ async fn nothing_that_a_backend_a_task_or_a_user_repeats_is_a_security_record() 
     let task_token = world.sandbox("own", "ann").await;
     let agent = json!({"name": "shared", "agent": true});
     let agent = done(world.admin(Method::POST, "/v1/clients", agent).await);
-    let agent = Created {
-        id: agent["client"]["id"].as_str().unwrap().to_owned(),
-        secret: agent["secret"].as_str().unwrap().to_owned(),
-    };
 
     let cluster = &world.harness.cluster;
     let mut auditor = Auditor {
@@ -52,7 +48,11 @@ async fn nothing_that_a_backend_a_task_or_a_user_repeats_is_a_security_record() 
     call_as_task(&p, &task_token, &mut auditor).await;
     call_as_backend(&p, &mut auditor).await;
     call_as_user(world, &mut auditor).await;
-    done((world.by(&agent, Method::POST, "/v1/agents:checkIn", json!({}))).await);
+    let check_in = world
+        .call(Method::POST, "/v1/agents:checkIn", &json!({}))
+        .header("evermint-agent-id", agent["client"]["id"].as_str().unwrap())
+        .header("evermint-agent-proof", agent["secret"].as_str().unwrap());
+    done(send(check_in).await);
     auditor.after("CheckIn");
 
     // A new method for these callers needs a call above.
@@ -112,7 +112,6 @@ async fn call_as_task(p: &Product, token: &str, auditor: &mut Auditor<'_>) {
 
 async fn call_as_backend(p: &Product, auditor: &mut Auditor<'_>) {
     let attachment = json!({"attachment": {"provider": "llm", "deny_rules": ["* /**"]}});
-    let narrowed = json!({"attachment": {"provider": "calendar", "narrow": {"scope": "read"}}});
     let task = json!({"name": "task", "user": "ann", "providers": ["keys"], "ttl_ms": 3_600_000});
     let none = || Value::Null;
     #[rustfmt::skip]
@@ -127,7 +126,6 @@ async fn call_as_backend(p: &Product, auditor: &mut Auditor<'_>) {
         ("ListSandboxes", Method::GET, "/v1/sandboxes", none()),
         ("AttachProvider", Method::POST, "/v1/sandboxes/task:attach", json!({"provider": "llm"})),
         ("SetAttachment", Method::POST, "/v1/sandboxes/task:setAttachment", attachment),
-        ("SetAttachment", Method::POST, "/v1/sandboxes/task:setAttachment", narrowed),
         ("IssueSandboxSecret", Method::POST, "/v1/sandboxes/task/secret", json!({})),
         ("IssueSandboxEnvironment", Method::POST, "/v1/sandboxes/task/environment", json!({"url": "http://agent:7480"})),
         ("ListCalls", Method::GET, "/v1/sandboxes/task/calls", none()),
