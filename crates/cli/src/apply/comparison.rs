@@ -24,12 +24,52 @@ const CALL_BYTES_MAX: usize = 3 << 20;
 pub(super) struct Destinations(BTreeMap<ObjectName, Vec<v1::DestinationChange>>);
 
 impl Destinations {
-    /// Replaces the effects of the single objects.
+    /// Replaces the effects of the single objects. Those of routes on a key stay if they add up to the
+    /// effect of the run, because they say which route brings which host.
     pub(super) fn show_in(mut self, changes: &mut [Changed]) {
+        for changed in changes.iter_mut().filter(|c| c.object.kind != Kind::Route) {
+            changed.destinations.clear();
+        }
+        let of_routes = totals(changes.iter().flat_map(|changed| &changed.destinations));
+        let of_run = totals(self.0.values().flatten());
+        let adds_up = |change: &v1::DestinationChange| {
+            let key = key_name(change);
+            of_routes.get(&key) == of_run.get(&key)
+        };
+
         for changed in changes {
-            changed.destinations = self.0.remove(&changed.object).unwrap_or_default();
+            let mut corrected = self.0.remove(&changed.object).unwrap_or_default();
+            corrected.retain(|change| !adds_up(change));
+            changed.destinations.retain(adds_up);
+            changed.destinations.extend(corrected);
         }
     }
+}
+
+/// A workspace, a provider, and the key of its credential.
+type KeyName = [String; 3];
+
+fn key_name(change: &v1::DestinationChange) -> KeyName {
+    [&change.workspace, &change.provider, &change.credential_key].map(String::clone)
+}
+
+/// All hosts that some changes give to a key, and take from it.
+#[derive(Default, PartialEq)]
+struct Total {
+    added: BTreeSet<String>,
+    removed: BTreeSet<String>,
+}
+
+fn totals<'c>(
+    changes: impl Iterator<Item = &'c v1::DestinationChange>,
+) -> BTreeMap<KeyName, Total> {
+    let mut totals = BTreeMap::<_, Total>::new();
+    for change in changes {
+        let total = totals.entry(key_name(change)).or_default();
+        total.added.extend(change.added.iter().cloned());
+        total.removed.extend(change.removed.iter().cloned());
+    }
+    totals
 }
 
 /// Compares the states before and after the run, and replaces the warnings about stopped routes in

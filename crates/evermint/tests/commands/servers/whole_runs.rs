@@ -58,6 +58,17 @@ async fn routes_that_exchange_their_hosts_move_no_key() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn each_new_route_shows_its_own_host() {
+    let team = Team::start().await;
+    let mut routes = vec![("a", GATEWAY)];
+    team.apply(&with_routes(&routes));
+    routes.extend([("b", NEW_GATEWAY), ("c", "https://third.corp.example/v1")]);
+    let effects = team.effects(&with_routes(&routes), "");
+    assert_eq!(effects, ["b: +new.corp.example", "c: +third.corp.example"]);
+    team.0.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_pruned_route_takes_its_host_from_the_key() {
     let team = Team::start().await;
     team.apply(&with_routes(&[("a", GATEWAY), ("b", NEW_GATEWAY)]));
@@ -126,15 +137,15 @@ async fn a_route_that_loses_its_credential_is_reported_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_update_reports_a_stopped_route_once() {
+async fn an_update_reports_a_stopped_route_in_its_piped_result() {
     let team = Team::with_vendor().await;
     team.ok(&format!("{CHAT} --url {GATEWAY}"));
     for options in [&*format!("--config base_url={NEW_GATEWAY}"), ""] {
         let updated = team.ok(&format!(
             "provider update llm --credential OPENAI_API_KEY=new {options}"
         ));
-        let said = updated.out + &updated.err;
-        assert_eq!(said.matches("route inference.local").count(), 1, "{said}");
+        let mentions = updated.out.matches("route inference.local").count();
+        assert_eq!(mentions, 1, "{updated:#?}");
     }
     team.0.stop().await;
 }
@@ -209,5 +220,26 @@ async fn a_diff_shows_where_the_keys_of_a_connector_move() {
         ),
         "{shown:#?}"
     );
+    team.0.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_key_beside_an_outdated_base_url_gets_a_warning_whose_setting_moves_it() {
+    const AT_VENDOR: &str = "base_url: 'https://api.openai.com/v1'";
+    let team = Team::start().await;
+    team.create(
+        "--type openai --credential OPENAI_API_KEY=old --config base_url=https://api.openai.com/v1",
+    );
+    let file = static_key(&format!(", config: {{{AT_VENDOR}}}"));
+    let moved = team.apply(&(file + &route_to_gateway("corp")));
+    assert!(!moved.err.contains("has not changed"), "{moved:#?}");
+
+    let update = "provider update llm --credential OPENAI_API_KEY=newer --config base_url=https://api.openai.com/v1";
+    let unclear = team.ok(update);
+    let warning = "stays at llm.corp.example:443/v1/**, because base_url has not changed";
+    assert!(unclear.err.contains(warning), "{unclear:#?}");
+
+    team.ok("provider update llm --credential OPENAI_API_KEY=newest --config server.OPENAI_API_KEY=https://api.openai.com/v1");
+    assert!(team.hosts_with("newest").contains("api.openai.com"));
     team.0.stop().await;
 }

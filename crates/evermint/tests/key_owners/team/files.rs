@@ -76,6 +76,17 @@ impl Team<'_> {
         let value = format!("key-of-{}-unsealed", setup.owner);
         setup.source = Source::Command(name.clone(), value.clone());
 
+        // A return to an unchanged `base_url` looks like a rotation, so the team heeds the preview.
+        let _ = self.run_file("diff -f file.yaml --set team", &setup);
+        if self
+            .shell
+            .warnings
+            .contains("because base_url has not changed")
+        {
+            self.tally.followed_warnings += 1;
+            setup.naming = Naming::ServerAndRoute;
+        }
+
         // Its exit code says that the command has failed.
         let _ = self.run_apply(&setup);
         self.judge().await?;
@@ -171,10 +182,8 @@ impl Team<'_> {
             json!({ "name": name, "provider": provider, "model": "chat", "url": url, "credential_key": key })
         };
 
-        let first = json!({
-            "providers": [provider("llm", "OLD")],
-            "routes": ["main", "kept", "pruned"].map(|name| route(name, "llm", old)),
-        });
+        let first_routes = ["main", "kept", "pruned"].map(|name| route(name, "llm", old));
+        let first = json!({ "providers": [provider("llm", "OLD")], "routes": first_routes });
         let second = json!({
             "providers": [provider("llm", "NEW"), provider("former", "OLD")],
             "routes": [route("main", "llm", new), route("kept", "former", old)],
@@ -270,6 +279,10 @@ impl Team<'_> {
     }
 
     fn run_apply(&mut self, setup: &Setup) -> Result<(), String> {
+        self.run_file(APPLY, setup)
+    }
+
+    fn run_file(&mut self, command: &str, setup: &Setup) -> Result<(), String> {
         self.shell
             .declare(&setup.document(self.kind, self.has_unrelated));
 
@@ -283,7 +296,7 @@ impl Team<'_> {
         if self.has_unrelated {
             values.push((UNRELATED_KEY, UNRELATED_VALUE));
         }
-        self.shell.run_with(APPLY, &values)
+        self.shell.run_with(command, &values)
     }
 
     async fn apply(&mut self, setup: &Setup) -> Result<(), String> {

@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use evermint_core::command::{ApplyPlan, Command, Refusal};
 use evermint_core::destinations::{
-    ALLOW_VENDOR_HOSTS, Draft, PairChange, ProviderEdit, Remark, SERVER_PREFIX, Supplied,
+    ALLOW_VENDOR_HOSTS, Draft, PairChange, ProviderEdit, Remark, SERVER_PREFIX, Supplied, listed,
     server_setting,
 };
 use evermint_core::id::{CredentialId, CredentialKey, Name};
@@ -123,6 +123,11 @@ impl Planner<'_> {
                 return Err(omission.error);
             }
         }
+        if moves.warnings.is_empty() {
+            moves
+                .warnings
+                .extend(self.unreached_base_url(&draft, &supplied));
+        }
         if supplied.is_declaration {
             moves.describe_new_credentials(&before, &draft);
             moves.warn_of_stopped_routes(&before, &draft, &self.declared_routes());
@@ -196,6 +201,34 @@ impl Planner<'_> {
             effects.moves.warnings.push(warning(&remark));
         }
         Replay { draft, effects }
+    }
+
+    /// A warning if the change gives a new value beside a base URL that no key reaches, and has no
+    /// route that says where the value belongs. It may be a rotation with an outdated setting, or a
+    /// return to that address. The value stays where the earlier routes lead.
+    fn unreached_base_url(&self, draft: &Draft<'_>, supplied: &Supplied) -> Option<String> {
+        let (profile, stored) = self.profile.zip(self.stored)?;
+        let mut settings = self.change.config.iter();
+        let (name, url) = settings.find(|(name, _)| profile.is_base_url(name))?;
+
+        let view = draft.destinations();
+        let mut keys = draft.provider().credentials.iter();
+        let is_reached = keys.any(|key| view.for_key(key).host_of(url).is_some());
+        let is_unchanged = stored.config.get(name) == Some(url);
+        if is_reached || !is_unchanged || !self.change.routes.is_empty() {
+            return None;
+        }
+
+        let key = supplied.values.iter().find(|key| {
+            let has_own_server = draft.provider().config.contains_key(&server_setting(key));
+            stored.credentials.contains(key) && !has_own_server
+        })?;
+        Some(format!(
+            "the new value of {key} stays at {}, because {name} has not changed; if it is for that \
+             address, give it again with the setting {}=URL",
+            listed(&view.for_key(key).all()),
+            server_setting(key)
+        ))
     }
 
     fn declared_routes(&self) -> BTreeSet<Name> {
