@@ -8,7 +8,7 @@
 
 use http::header::USER_AGENT;
 use http::request::Parts;
-use http::{Method, Response, StatusCode};
+use http::{HeaderValue, Method, Response, StatusCode};
 use serde_json::{Value, json};
 
 use crate::access::mcp::{self, DEFAULT_VERSION, VERSION_HEADER};
@@ -24,8 +24,10 @@ const UNSUPPORTED_PROTOCOL_VERSION: i32 = -32022;
 /// The request with which a client finds out whether it has to use `initialize` instead.
 const DISCOVER: &str = "server/discover";
 
-/// How the `User-Agent` begins for HTTP clients that scripts use, and no SDK of MCP does.
-const SCRIPT_CLIENTS: [&str; 4] = ["curl/", "Wget/", "python-requests/", "Python-urllib/"];
+/// How the `User-Agent` begins for commands whose exit status follows the response's status.
+const COMMANDS: [&str; 2] = ["curl/", "Wget/"];
+/// How it begins for HTTP libraries that scripts use, and no SDK of MCP does.
+const SCRIPT_LIBRARIES: [&str; 2] = ["python-requests/", "Python-urllib/"];
 
 /// Whether a request is known to come from a program that writes its own JSON-RPC.
 ///
@@ -33,19 +35,22 @@ const SCRIPT_CLIENTS: [&str; 4] = ["curl/", "Wget/", "python-requests/", "Python
 /// opened the client, and with it the sessions at other servers. That includes an `initialize`, and
 /// a program may give the SDK any `User-Agent`.
 fn is_from_script(head: &Parts, content: &Value) -> bool {
-    // An SDK sends one of these headers with each request after `initialize`, unless its revision is
-    // 2025-03-26 and its server has no sessions.
-    let has_mcp_header = [VERSION_HEADER, "mcp-session-id"]
-        .iter()
-        .any(|name| head.headers.contains_key(*name));
-    let is_bare_ping = content["method"] == "ping" && !has_mcp_header;
-
-    is_bare_ping || SCRIPT_CLIENTS.iter().any(|name| has_user_agent(head, name))
+    let is_bare_ping = content["method"] == "ping" && !has_mcp_header(head);
+    is_bare_ping || is_from(head, &COMMANDS) || is_from(head, &SCRIPT_LIBRARIES)
 }
 
-fn has_user_agent(head: &Parts, start: &str) -> bool {
-    let client = head.headers.get(USER_AGENT);
-    client.is_some_and(|client| client.as_bytes().starts_with(start.as_bytes()))
+/// An SDK sends one of these headers with each request after `initialize`, unless its revision is
+/// 2025-03-26 and its server has no sessions.
+fn has_mcp_header(head: &Parts) -> bool {
+    [VERSION_HEADER, "mcp-session-id"]
+        .iter()
+        .any(|name| head.headers.contains_key(*name))
+}
+
+fn is_from(head: &Parts, user_agents: &[&str]) -> bool {
+    let client = head.headers.get(USER_AGENT).map(HeaderValue::as_bytes);
+    let mut starts = user_agents.iter().map(|start| start.as_bytes());
+    client.is_some_and(|client| starts.any(|start| client.starts_with(start)))
 }
 
 /// Whether a request may have MCP messages. Those of the HTTP+SSE transport have no header of MCP.
@@ -81,12 +86,14 @@ pub(super) async fn respond(
                 error.status,
                 StatusCode::BAD_GATEWAY | StatusCode::GATEWAY_TIMEOUT
             );
-            if is_server_down && is_script {
+            // A program that speaks the protocol in full reads the error in the reply.
+            let reads_status = is_from(head, &COMMANDS) || (is_script && !has_mcp_header(head));
+            if is_server_down && reads_status {
                 status = error.status;
             }
 
             // The SDK for TypeScript refuses a reply with further members. Those for Python do not.
-            let takes_members = is_script || has_user_agent(head, "python-httpx");
+            let takes_members = is_script || is_from(head, &["python-httpx"]);
             if takes_members && reply.is_object() {
                 add_general_members(error, &mut reply);
             }

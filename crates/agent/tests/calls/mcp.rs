@@ -252,6 +252,12 @@ async fn a_server_that_is_down_gives_502_only_to_a_script() {
         ("probe", "x-other", "ping", 502),
         ("curl/8.5.0", "x-other", "initialize", 502),
         ("my-app/1.0", "x-other", "initialize", 200),
+        (
+            "Python-urllib/3.11",
+            "mcp-protocol-version",
+            "tools/list",
+            200,
+        ),
         ("node", "mcp-protocol-version", "ping", 200),
         ("python-httpx/0.28.1", "x-other", "initialize", 200),
         ("python-httpx/0.28.1", "mcp-session-id", "tools/call", 200),
