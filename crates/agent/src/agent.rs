@@ -11,7 +11,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use evermint_client::{Client, Error as ClientError, LoginRequired};
+use evermint_client::{Client, Credential, Error as ClientError, LoginRequired, Snapshot};
 use evermint_core::provider::SANDBOX_SECRET_PREFIX;
 use evermint_core::secret::Secret;
 use tokio::time::{Instant, sleep_until, timeout_at};
@@ -221,20 +221,20 @@ impl Agent {
         names.collect()
     }
 
-    /// The providers with a credential that has no usable token.
-    pub fn providers_without_token(&self) -> BTreeSet<String> {
+    /// The providers with a credential that has no usable token, or a key that an API refuses.
+    pub fn providers_without_working_token(&self) -> BTreeSet<String> {
         let snapshot = self.state.client.snapshot();
         let lacking = snapshot
             .credentials()
-            .filter(|c| !c.token().is_usable_now());
+            .filter(|c| lacks_working_token(&snapshot, *c));
         lacking.map(|c| c.provider().to_owned()).collect()
     }
 
-    /// Waits at most `bound` until each credential of `provider` has a usable token.
+    /// Waits at most `bound` until each credential of `provider` has a working token.
     pub async fn wait_for_tokens(&self, provider: &str, bound: Duration) {
         first_token::wait(&self.state.client, bound, None, |snapshot| {
             let mut credentials = snapshot.credentials();
-            credentials.any(|c| c.provider() == provider && !c.token().is_usable_now())
+            credentials.any(|c| c.provider() == provider && lacks_working_token(snapshot, c))
         })
         .await;
     }
@@ -279,6 +279,11 @@ impl Agent {
         }
         drained
     }
+}
+
+fn lacks_working_token(snapshot: &Snapshot, credential: Credential<'_>) -> bool {
+    !credential.token().is_usable_now()
+        || snapshot.is_refused(credential.provider(), credential.key())
 }
 
 impl std::fmt::Debug for Agent {

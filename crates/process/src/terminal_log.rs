@@ -101,7 +101,7 @@ impl Visit for Parts {
             "message" => self.message = value,
             "cause" => self.cause = value,
             // These are for programs, and for matching the line with a replica's log.
-            "reason" | "generation" => {}
+            "reason" | "generation" | "backoff_ms" => {}
             name => {
                 let _ = write!(self.others, " {name}={value}");
             }

@@ -232,6 +232,7 @@ impl CallRecord {
                 api_failure: Some(ApiFailure {
                     provider: call.provider.clone(),
                     host: call.host.clone(),
+                    is_forbidden: response.status() == StatusCode::FORBIDDEN,
                     is_token_refused: false,
                 }),
                 ..text.into()

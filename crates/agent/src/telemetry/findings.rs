@@ -69,6 +69,8 @@ pub struct ApiFailure {
     pub provider: String,
     /// The API's host, with its port unless that is 80 or 443.
     pub host: String,
+    /// Whether the API has said that the token lacks a permission.
+    pub is_forbidden: bool,
     /// Whether the API has refused the token itself.
     pub is_token_refused: bool,
 }
@@ -191,7 +193,7 @@ impl Findings {
         } else if self.has_reached(Reach::Call) {
             return self.called_hosts();
         } else if is_isolated {
-            "no call reached the agent; --isolate hides what --read, --write, --env or --allow-local do not name"
+            "no call reached the agent; if --isolate hid a file, variable or port, add --read, --env or --allow-local"
         } else if tracing::enabled!(target: DECISIONS, tracing::Level::DEBUG) {
             "no call reached the agent"
         } else {
@@ -245,9 +247,12 @@ impl Findings {
             );
         }
         if is_unexplained && !self.has_reached(Reach::Token) {
-            causes.push(
-                "the program ignores HTTPS_PROXY, or does not pass its variables on to a child process",
-            );
+            // Calls that have arrived show that the program itself uses the proxy.
+            causes.push(if self.has_reached(Reach::Call) {
+                "a child process or a library ignores HTTPS_PROXY, or does not get the variables"
+            } else {
+                "the program ignores HTTPS_PROXY, or does not pass its variables on to a child process"
+            });
             if has_git_token && !is_isolated {
                 causes.push("git sends the token only to a remote with https://, not with SSH");
             }

@@ -120,6 +120,7 @@ pub(super) fn refused_token(
             api_failure: Some(ApiFailure {
                 provider: provider.clone(),
                 host: host.clone(),
+                is_forbidden: refusal == Refusal::Permission,
                 is_token_refused: refusal != Refusal::Permission,
             }),
         }

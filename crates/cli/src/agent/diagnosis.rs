@@ -1,5 +1,5 @@
 //! Adds to the agent's findings what a bundle does not contain: the error of a key's command, a
-//! base URL that only routes use, and the providers that are not attached.
+//! base URL that only routes use, and the providers that are not attached or not complete.
 //!
 //! They are read with the operator's credentials, and only for `--verbose` or after a failure. If
 //! the cluster does not respond in time, or refuses, the hint is left out.
@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use evermint_agent::{Agent, ApiFailure};
+use evermint_core::profile::{Format, Profile};
 use evermint_core::strategy::Strategy;
 use evermint_core::wildcard::endpoint_host;
 use evermint_environment::DECISIONS;
@@ -16,8 +17,11 @@ use tokio::time::timeout;
 use url::Url;
 
 use crate::common::PAGE;
-use crate::common::gateways::{ClientArgs, Gateways};
+use crate::common::context::ClientContext;
+use crate::common::gateways::ClientArgs;
 use crate::common::hints::hint;
+use crate::provider::calls;
+use crate::provider::missing_key::api_keys;
 
 /// How long a read may delay the start or the end of a run.
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
@@ -26,8 +30,7 @@ const HTTPS_PORT: u16 = 443;
 
 pub(super) struct Diagnosis<'a> {
     agent: &'a Agent,
-    gateways: Gateways,
-    workspace: &'a str,
+    client: ClientContext,
 }
 
 /// A provider's base URL that the program does not get.
@@ -38,12 +41,9 @@ struct UnusedBaseUrl {
 }
 
 impl<'a> Diagnosis<'a> {
-    pub(super) fn new(agent: &'a Agent, operator: &'a ClientArgs) -> Option<Self> {
-        Some(Self {
-            agent,
-            gateways: Gateways::new(operator).ok()?,
-            workspace: &operator.workspace,
-        })
+    pub(super) fn new(agent: &'a Agent, operator: &ClientArgs) -> Option<Self> {
+        let client = ClientContext::new(operator).ok()?;
+        Some(Self { agent, client })
     }
 
     pub(super) async fn log_unused_base_urls(&self) {
@@ -61,6 +61,11 @@ impl<'a> Diagnosis<'a> {
         {
             return Some(error);
         }
+        if failure.is_forbidden
+            && let Some(hint) = self.old_permissions(&failure.provider).await
+        {
+            return Some(hint);
+        }
         if !self.agent.unrouted_providers().contains(&failure.provider) {
             return None;
         }
@@ -76,8 +81,8 @@ impl<'a> Diagnosis<'a> {
         if hosts.is_empty() {
             return None;
         }
-        let read = self.gateways.read(v1::ListProvidersRequest {
-            workspace: self.workspace.to_owned(),
+        let read = self.client.gateways.read(v1::ListProvidersRequest {
+            workspace: self.client.workspace.clone(),
             page_size: PAGE,
             ..Default::default()
         });
@@ -99,14 +104,75 @@ impl<'a> Diagnosis<'a> {
         })
     }
 
-    async fn command_error(&self, provider: &str) -> Option<String> {
-        let read = self.gateways.read(v1::GetRefreshStatusRequest {
-            workspace: self.workspace.to_owned(),
-            provider: provider.to_owned(),
-            ..Default::default()
-        });
-        let statuses = timeout(READ_TIMEOUT, read).await.ok()?.ok()?.refreshes;
+    /// Names the first of the `requested` providers that lacks the key which its type needs.
+    pub(super) async fn missing_key(&self, requested: &[String]) -> Option<String> {
+        let with_credentials = self.agent.providers();
+        let name = requested
+            .iter()
+            .find(|name| !with_credentials.contains(*name))?;
+        let stored = self.provider(name).await?;
+        if !stored.credentials.is_empty() {
+            return None;
+        }
 
+        let key = api_keys(&self.profile(&stored).await?).into_iter().next()?;
+        let update = hint!("provider update {} --credential {}=@FILE", name, key);
+        Some(format!(
+            "provider {name} has no {key}; add it with {update}"
+        ))
+    }
+
+    /// Names a server that got no token, if the user has chosen it with a variable such as
+    /// `GITLAB_HOST`, and an attached provider has a setting of that name.
+    pub(super) async fn server_of_variable(&self) -> Option<String> {
+        // Such a setting has no port.
+        let mut hosts = self.agent.hosts_without_token();
+        hosts
+            .retain(|host| !host.contains(':') && !self.agent.has_credential_for(host, HTTPS_PORT));
+
+        let variables = std::env::vars_os().filter_map(|(name, value)| {
+            let value = value.to_str()?.trim_start_matches("https://");
+            let host = hosts.iter().find(|h| *h == value.trim_end_matches('/'))?;
+            Some((name.into_string().ok()?, host))
+        });
+
+        for (variable, host) in Vec::from_iter(variables) {
+            for provider in self.agent.providers() {
+                if let Some(setting) = self.host_setting(&provider, &variable).await {
+                    let update =
+                        hint!("provider update {} --config {}={}", provider, setting, host);
+                    return Some(format!(
+                        "your {variable} is {host}, which provider {provider} is not for; if its \
+                         token is from that server, run {update}"
+                    ));
+                }
+            }
+        }
+        None
+    }
+
+    /// The provider's setting for a host that has `alias` among its names.
+    async fn host_setting(&self, provider: &str, alias: &str) -> Option<String> {
+        let profile = self.profile(&self.provider(provider).await?).await?;
+        let mut settings = profile.config.into_iter();
+        let setting = settings.find(|key| key.format == Format::Host && key.is_called(alias))?;
+        Some(setting.name)
+    }
+
+    /// GitHub does not give an app's new permissions to the tokens that exist already.
+    async fn old_permissions(&self, provider: &str) -> Option<String> {
+        let statuses = self.statuses(provider).await?;
+        let strategy = Strategy::GitHubAppInstallation.as_str();
+        statuses.iter().any(|s| s.strategy == strategy).then(|| {
+            format!(
+                "that token has the permissions that the app had at its mint; after you add one, run {}",
+                hint!("provider rotate {} --wait", provider)
+            )
+        })
+    }
+
+    async fn command_error(&self, provider: &str) -> Option<String> {
+        let statuses = self.statuses(provider).await?;
         let failing = statuses
             .iter()
             .find(|status| status.failures > 0 && status.strategy == Strategy::Exec.as_str())?;
@@ -116,13 +182,7 @@ impl<'a> Diagnosis<'a> {
 
     /// The provider must have no route.
     async fn unused_base_url(&self, provider: &str) -> Option<UnusedBaseUrl> {
-        let read = self.gateways.read(v1::GetProviderRequest {
-            workspace: self.workspace.to_owned(),
-            name: provider.to_owned(),
-            consistent: false,
-        });
-        let stored = timeout(READ_TIMEOUT, read).await.ok()?.ok()?.provider?;
-
+        let stored = self.provider(provider).await?;
         let (setting, url) = stored.config.iter().find_map(|(setting, value)| {
             let is_base_url = setting.to_ascii_uppercase().ends_with("BASE_URL");
             is_base_url.then_some((setting, Url::parse(value).ok()?))
@@ -145,6 +205,29 @@ impl<'a> Diagnosis<'a> {
             hint!("inference set NAME --provider {} --model MODEL", provider)
         );
         Some(UnusedBaseUrl { host, hint })
+    }
+
+    async fn provider(&self, name: &str) -> Option<v1::Provider> {
+        let read = self.client.gateways.read(v1::GetProviderRequest {
+            workspace: self.client.workspace.clone(),
+            name: name.to_owned(),
+            consistent: false,
+        });
+        timeout(READ_TIMEOUT, read).await.ok()?.ok()?.provider
+    }
+
+    async fn profile(&self, provider: &v1::Provider) -> Option<Profile> {
+        let read = calls::find_profile(&provider.r#type, &self.client);
+        timeout(READ_TIMEOUT, read).await.ok()?.ok()?
+    }
+
+    async fn statuses(&self, provider: &str) -> Option<Vec<v1::RefreshStatus>> {
+        let read = self.client.gateways.read(v1::GetRefreshStatusRequest {
+            workspace: self.client.workspace.clone(),
+            provider: provider.to_owned(),
+            ..Default::default()
+        });
+        Some(timeout(READ_TIMEOUT, read).await.ok()?.ok()?.refreshes)
     }
 }
 

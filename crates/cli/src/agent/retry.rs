@@ -15,20 +15,24 @@ use tokio::time::timeout;
 
 use crate::common::context::ClientContext;
 use crate::common::gateways::ClientArgs;
+use crate::common::prompt::is_interactive;
 use crate::common::queries;
 use crate::refresh::mint_outcome::{MintOutcome, wait_for_mint};
 
-/// How long the retries may delay the program's start.
+/// How long the retries may delay the start of a person's program.
 const RETRY_TIMEOUT: Time = Time::secs(10);
+/// The same in a script, which may have a time limit and no need for the token. The replica goes on
+/// with the retry.
+const SCRIPT_RETRY_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How long a new token may take from the replica to the agent.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Retries the failing commands of the sandbox's providers that have no token.
+/// Retries the failing commands of the sandbox's providers that have no token, or a refused key.
 ///
 /// It does so only on the personal replica. In a shared cluster, many runs would defeat the backoff.
 pub(super) async fn retry_failing_commands(agent: &Agent, operator: &ClientArgs) {
-    let providers = agent.providers_without_token();
+    let providers = agent.providers_without_working_token();
     if providers.is_empty() {
         return;
     }
@@ -41,7 +45,12 @@ pub(super) async fn retry_failing_commands(agent: &Agent, operator: &ClientArgs)
 
     // The program starts in any case. If it needs the token, its call fails with the cause.
     let retries = providers.iter().map(|name| retry(agent, name, &client));
-    let _ = timeout(RETRY_TIMEOUT.get(), join_all(retries)).await;
+    let bound = if is_interactive() {
+        RETRY_TIMEOUT.get()
+    } else {
+        SCRIPT_RETRY_TIMEOUT
+    };
+    let _ = timeout(bound, join_all(retries)).await;
 }
 
 async fn retry(agent: &Agent, provider: &str, client: &ClientContext) -> Result<()> {

@@ -56,6 +56,9 @@ const READY_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a refusal by the cluster lasts before it is shown. A replica may not know a new sandbox yet.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// The log's target for the lines about a whole run.
+const SUMMARY: &str = "evermint::summary";
+
 /// The most providers that are suggested for one host.
 const ALTERNATIVES_MAX: usize = 3;
 
@@ -114,6 +117,9 @@ impl AgentRunArgs {
         if self.verbose {
             filter = format!("{filter},{DECISIONS}=debug");
         }
+        // No filter hides these lines in a log of text either.
+        filter = format!("{filter},{SUMMARY}=warn");
+
         // Whoever asks for a log gets it in full, at a terminal too.
         let may_shorten = !given.is_flag("log_filter") && !given.is_flag("log_format");
         let held_lines = log_beside_program(self.args.log_format, &filter, may_shorten)?;
@@ -139,7 +145,7 @@ impl AgentRunArgs {
     fn tell(&self, line: &str) {
         match self.args.log_format {
             LogFormat::Text => note(&format!("evermint: {line}")),
-            LogFormat::Json => tracing::warn!("{line}"),
+            LogFormat::Json => tracing::warn!(target: SUMMARY, "{line}"),
         }
     }
 
@@ -283,15 +289,25 @@ impl AgentRunArgs {
 
         if lines.len() < FINDINGS_MAX
             && let Some(diagnosis) = self.diagnosis(agent, client)
-            && let Some((host, providers)) = diagnosis.unattached_providers().await
         {
-            let remedy = self.how_to_attach(sandbox, &providers);
-            lines.push(format!("{host} got no token; to give it one, {remedy}"));
+            lines.extend(self.why_no_token(&diagnosis, sandbox).await);
         }
         for cause in agent.possible_causes() {
             tracing::debug!(target: DECISIONS, "possible cause: {cause}");
         }
         lines
+    }
+
+    /// A fault of the set-up that has left the command in `sandbox` without a token.
+    async fn why_no_token(&self, diagnosis: &Diagnosis<'_>, sandbox: &str) -> Option<String> {
+        if let Some((host, providers)) = diagnosis.unattached_providers().await {
+            let remedy = self.how_to_attach(sandbox, &providers);
+            return Some(format!("{host} got no token; to give it one, {remedy}"));
+        }
+        if let Some(line) = diagnosis.missing_key(self.task.providers()).await {
+            return Some(line);
+        }
+        diagnosis.server_of_variable().await
     }
 
     /// How the command in `sandbox` gets one of `providers`.
@@ -308,7 +324,7 @@ impl AgentRunArgs {
     }
 
     /// `None` if the agent has only a sandbox's credentials, which cannot read providers.
-    fn diagnosis<'a>(&self, agent: &'a Agent, client: &'a ClientArgs) -> Option<Diagnosis<'a>> {
+    fn diagnosis<'a>(&self, agent: &'a Agent, client: &ClientArgs) -> Option<Diagnosis<'a>> {
         if self.args.uses_operators_login() {
             Diagnosis::new(agent, client)
         } else {

@@ -61,7 +61,7 @@ pub(crate) async fn profile(kind: &str, client: &ClientContext) -> Result<Profil
 }
 
 /// Like [`profile`], for a type that may have none.
-pub(super) async fn find_profile(kind: &str, client: &ClientContext) -> Result<Option<Profile>> {
+pub(crate) async fn find_profile(kind: &str, client: &ClientContext) -> Result<Option<Profile>> {
     let known = profile::all(false, client).await?;
     let lower = kind.to_ascii_lowercase();
     if known
@@ -202,7 +202,7 @@ async fn show_change(
     };
     let warnings = &answer.warnings;
     if answer.unchanged_material {
-        omit_announced_routes(&mut written, warnings, client);
+        omit_announced_routes(&mut written, warnings);
         client.out.report(
             &format!("provider {name} updated; its material is unchanged"),
             &written,

@@ -16,6 +16,9 @@ use crate::common::hints::{self, hint};
 use crate::common::queries;
 use crate::refresh::mint_outcome::{MintOutcome, wait_for_mint};
 
+/// The cause of a failed mint if the issuer has nothing at the token endpoint.
+const NOT_FOUND: &str = "HTTP 404 without an error code";
+
 /// Waits for the first tokens of the credentials that are being minted, and shows the provider with
 /// them. `warnings` are those that the caller has printed.
 pub async fn show_minted(
@@ -52,7 +55,7 @@ pub async fn show_minted(
     } else {
         format!("provider {name} {done}")
     };
-    omit_announced_routes(&mut written, warnings, client);
+    omit_announced_routes(&mut written, warnings);
     client.out.report(&done, &written)?;
 
     let mut code = ExitCode::SUCCESS;
@@ -102,6 +105,17 @@ fn warn_of_missing_token(name: &str, outcome: MintOutcome, status: &v1::RefreshS
             "try: {remedy}; then run {}",
             hint!("provider rotate {} --wait", name)
         ));
+    } else if status.cause == NOT_FOUND {
+        // No secret was judged. A new endpoint gets none of the stored ones.
+        note(&format!(
+            "try: check the token endpoint {}; to change it, repeat the settings and secrets in {}",
+            status.token_url,
+            hint!(
+                "provider refresh configure {} --credential-key {} --token-url URL",
+                name,
+                status.credential_key
+            )
+        ));
     } else {
         note(&format!(
             "try: {remedy}; {} shows the next steps, and {} replaces a secret",
@@ -111,15 +125,11 @@ fn warn_of_missing_token(name: &str, outcome: MintOutcome, status: &v1::RefreshS
     }
 }
 
-/// Keeps the text of a provider from repeating that a route has stopped, after one of the
+/// Keeps the short text of a provider from repeating that a route has stopped, after one of the
 /// `warnings` has said so.
-pub(super) fn omit_announced_routes(
-    written: &mut v1::GetProviderResponse,
-    warnings: &[String],
-    client: &ClientContext,
-) {
+pub(super) fn omit_announced_routes(written: &mut v1::GetProviderResponse, warnings: &[String]) {
     if let Some(provider) = &mut written.provider
-        && !client.out.is_for_programs()
+        && hints::is_short()
     {
         provider.stopped_routes.retain(|route| {
             let announcement = format!("route {} stops working", route.name);

@@ -42,9 +42,7 @@ impl MissingKeys {
     /// Asks a person for the keys, and returns those that were entered.
     pub(super) fn ask(&mut self) -> Result<BTreeMap<String, String>> {
         let mut values = BTreeMap::new();
-        // A line that was typed ahead is no answer, and is left for whoever reads the terminal next.
-        let has_input = rustix::io::ioctl_fionread(std::io::stdin()).is_ok_and(|bytes| bytes > 0);
-        if !is_interactive() || has_input {
+        if !is_interactive() {
             return Ok(values);
         }
 
@@ -72,7 +70,7 @@ impl MissingKeys {
 
 /// The first API key of a type, and its further required ones. A credential that is always minted
 /// is none.
-fn api_keys(profile: &Profile) -> Vec<CredentialKey> {
+pub(crate) fn api_keys(profile: &Profile) -> Vec<CredentialKey> {
     let keys = profile.credentials.iter().filter(|credential| {
         let is_static = credential.refresh.is_empty() || credential.name == "api_key";
         is_static && credential.auth != Auth::Unspecified

@@ -10,7 +10,7 @@ mod existing;
 mod key_command;
 pub mod login;
 pub mod minted;
-mod missing_key;
+pub(crate) mod missing_key;
 mod own_server;
 mod restrictions;
 pub(crate) mod saved_command;

@@ -586,12 +586,14 @@ async fn a_failed_run_adds_only_json_to_a_json_log() {
             "--allow-local localhost:9",
         ),
     ] {
-        let ran = crm.run(&["--sandbox=box", "--log-format=json"], &script);
-        for line in ran.err.lines() {
-            let parsed = serde_json::from_str::<serde_json::Value>(line);
-            assert!(parsed.is_ok(), "{line}");
+        for filter in ["--log-filter=warn", "--log-filter=error"] {
+            let ran = crm.run(&["--sandbox=box", "--log-format=json", filter], &script);
+            for line in ran.err.lines() {
+                let parsed = serde_json::from_str::<serde_json::Value>(line);
+                assert!(parsed.is_ok(), "{line}");
+            }
+            assert!(ran.err.contains(expected), "{filter}: {}", ran.err);
         }
-        assert!(ran.err.contains(expected), "{}", ran.err);
     }
     crm.env.stop().await;
 }
@@ -630,4 +632,19 @@ async fn a_run_without_a_route_does_not_suggest_changing_its_temporary_sandbox()
     let line = last_lines(&ran)[0];
     assert!(line.ends_with("with --provider PROVIDER"), "{line}");
     crm.env.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_token_endpoint_that_does_not_exist_is_named_with_the_command_that_changes_it() {
+    let env = TestEnv::start().await;
+    let token_url = format!("http://{}/token", serve(Router::new()).await);
+    let created = env.cli().run(&*format!(
+        "provider create crm --type generic-oauth2 --credential-key T --token-url {token_url} \
+         --config client_id=a --credential client_secret=b"
+    ));
+
+    assert!(created.err.contains(&token_url), "{created:#?}");
+    assert!(created.err.contains("--token-url URL"), "{created:#?}");
+    assert!(!created.err.contains("replaces a secret"), "{created:#?}");
+    env.stop().await;
 }

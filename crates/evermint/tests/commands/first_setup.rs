@@ -132,7 +132,7 @@ if pid == 0:
     os.execvp(sys.argv[2], sys.argv[2:])
 signal.alarm(60)
 if sys.argv[1] == "ahead":
-    os.write(terminal, b"the next command\n")
+    os.write(terminal, b"piped-key\n")
 screen = b""
 with contextlib.suppress(OSError):
     while text := os.read(terminal, 4096):
@@ -180,11 +180,9 @@ async fn a_person_at_a_terminal_is_asked_for_the_key_and_a_script_there_is_not()
         "{skipped}"
     );
 
+    // `echo KEY | ssh -tt` delivers the key before the prompt.
     let ahead = screen("ahead", "evermint provider create d --type anthropic");
-    assert!(
-        !ahead.contains(PROMPT) && ahead.contains(WARNING),
-        "{ahead}"
-    );
+    assert!(!ahead.contains(WARNING), "{ahead}");
 
     let script = screen(
         "",

@@ -171,6 +171,22 @@ fn other_sources_of_keys_and_files_of_objects() {
 }
 
 #[test]
+fn an_update_reports_a_stopped_route_once() {
+    let user = user();
+    user.expect(
+        "evermint provider create llm --type openai --credential OPENAI_API_KEY=@key
+        evermint inference set --provider llm --model m --url https://old.example/v1 --no-check",
+        0,
+        "",
+    );
+    let shown = screen(
+        &user,
+        "evermint provider update llm --credential OPENAI_API_KEY=new --config base_url=https://new.example/v1",
+    );
+    assert_eq!(shown.matches("route inference.local").count(), 1, "{shown}");
+}
+
+#[test]
 fn a_pipe_gets_the_details_and_no_suggestion() {
     assert_session(
         "piped",
@@ -284,6 +300,58 @@ endpoints: [{{host: 127.0.0.1, port: {port}}}]' | evermint provider profile impo
         let shown = screen(&user, &run);
         assert!(shown.contains("DATE  WARN evermint_agent::"), "{shown}");
     }
+}
+
+#[test]
+fn a_failed_run_names_what_a_provider_lacks() {
+    let user = user();
+    user.expect(
+        "evermint provider create empty --type anthropic
+        evermint provider create lab --type gitlab --credential GITLAB_TOKEN=@key",
+        0,
+        "",
+    );
+
+    // The agent blocks this host, so the call goes nowhere.
+    let call = r#"sh -c 'curl -sf --noproxy "" -x $HTTPS_PROXY https://localhost'"#;
+    assert_session(
+        "incomplete_providers",
+        &user,
+        &[
+            "evermint agent run --provider empty -- true",
+            "evermint agent run --provider empty -- false",
+            &format!("evermint agent run --provider lab -- {call}"),
+            &format!("GITLAB_HOST=https://localhost evermint agent run --provider lab -- {call}"),
+        ],
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_run_reads_a_refused_key_again_as_soon_as_its_command_works() {
+    let respond = async |headers: HeaderMap| match headers.get("authorization") {
+        Some(value) if value == "Bearer new" => StatusCode::OK,
+        _ => StatusCode::UNAUTHORIZED,
+    };
+    let port = serve(Router::new().fallback(respond)).await.port();
+
+    // The replica waits a long time after each failure, so only the run can cause the retry.
+    let run = format!(
+        r#"evermint agent run --provider crm -- sh -c 'curl -sf --noproxy "" -x $HTTPS_PROXY -H "authorization: Bearer $CRM_KEY" http://127.0.0.1:{port}'"#
+    );
+    user().expect(
+        &format!(
+            r#"echo 'id: crm
+credentials: [{{name: key, env_vars: [CRM_KEY], auth_style: bearer}}]
+endpoints: [{{host: 127.0.0.1, port: {port}}}]' | evermint provider profile import -
+            evermint cluster settings set backoff_base=1m backoff_cap=10m
+            echo old > key; evermint provider create crm --type crm --from-command "cat $HOME/key"
+            rm key; {run} && exit 9
+            timeout 60 sh -c 'until evermint provider list 2>&1 | grep "refused the key"; do sleep 0.2; done'
+            echo new > key; {run} && echo the call has worked"#
+        ),
+        0,
+        "the call has worked",
+    );
 }
 
 #[test]
