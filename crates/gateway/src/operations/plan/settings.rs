@@ -8,6 +8,7 @@ use evermint_core::profile::login::setting;
 use evermint_core::profile::refresh::RefreshRequest;
 use evermint_core::profile::{Format, Profile};
 use evermint_core::provider::Provider;
+use evermint_core::suggest;
 use evermint_core::suggestion::inert;
 use evermint_core::upstream::UpstreamUrl;
 use evermint_core::version::Feature;
@@ -162,33 +163,31 @@ impl Planner<'_> {
                 inert(name)
             ));
         }
-        self.check_server_of_user_keys(provider)?;
+        warnings.extend(self.unreached_server_of_user_keys(provider));
         Ok(warnings)
     }
 
-    /// Refuses a change after which `server.KEY` lets the keys of a connector's users reach no
-    /// model. The setting leads no calls anywhere, and the connector's routes cannot have a URL.
-    fn check_server_of_user_keys(&self, connector: &Provider) -> Result<(), Error> {
-        let Some((key, profile)) = self.user_key().zip(self.profile) else {
-            return Ok(());
-        };
+    /// A warning if `server.KEY` lets the keys of a connector's users reach no model. The setting
+    /// leads no calls anywhere, and the connector's routes cannot have a URL.
+    fn unreached_server_of_user_keys(&self, connector: &Provider) -> Option<String> {
+        let (key, profile) = self.user_key().zip(self.profile)?;
         let mut settings = profile.inference.iter().flat_map(|api| &api.base_url_from);
-        let Some(base_url) = settings.next() else {
-            return Ok(());
-        };
+        let base_url = settings.next()?;
+        unreached_server(profile, connector, key)?;
 
-        // A connector that has keys refuses any change of their server, with its own remedy.
-        let unreached = unreached_server(profile, connector, key);
-        let stored = (self.stored).and_then(|stored| unreached_server(profile, stored, key));
-        if unreached.is_none() || unreached == stored || self.has_user_keys() {
-            return Ok(());
-        }
-
-        let problem = format!(
-            "leads no calls to that server, so the users' keys would reach no host; give the URL as {base_url}"
+        let setting = server_setting(key);
+        let url = inert(connector.config.get(&setting)?);
+        let update = suggest!(
+            "connector update {} --config {}={}",
+            connector.name,
+            base_url,
+            url
         );
-        let field = entry("config", &server_setting(key));
-        Err(error::invalid_field(&field, &problem))
+        Some(format!(
+            "{setting} leads no calls to that server, so the users' keys reach no host; give the \
+             URL as {base_url} too, as in {}",
+            update.in_workspace(&connector.workspace)
+        ))
     }
 
     /// Whether the change is about a connector in which users have stored keys.

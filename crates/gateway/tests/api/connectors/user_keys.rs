@@ -499,28 +499,27 @@ async fn the_keys_of_an_azure_endpoint_stay_in_its_cloud() {
 }
 
 #[tokio::test]
-async fn a_server_setting_that_no_call_would_reach_is_refused() {
+async fn a_server_setting_that_no_call_would_reach_gets_a_warning() {
     let p = Product::start().await;
     let (name, url) = ("server.OPENAI_API_KEY", "https://llm.corp.example/v1");
     let create = async |config: Value| {
         let body = json!({"name": "own", "type": "openai", "config": config});
         p.world.admin(Method::POST, "/v1/connectors", body).await
     };
-    let error = refused(create(json!({name: url})).await, 400, "invalid-argument");
-    assert!(
-        error
-            .to_string()
-            .contains("give the URL as OPENAI_BASE_URL"),
-        "{error}"
-    );
-    done(create(json!({name: url, "base_url": url})).await);
+    let update = async |change: Value| {
+        let updated = p.world.admin(Method::PATCH, "/v1/connectors/own", change);
+        done(updated.await)["warnings"].to_string()
+    };
+    let remedy = format!("connector update own --config OPENAI_BASE_URL={url}");
+    let warnings = done(create(json!({name: url})).await)["warnings"].to_string();
+    assert!(warnings.contains(&remedy), "{warnings}");
 
-    let removal = json!({"delete_config": ["base_url"]});
-    let removed = p.world.admin(Method::PATCH, "/v1/connectors/own", removal);
-    refused(removed.await, 400, "invalid-argument");
+    let warnings = update(json!({"config": {"OPENAI_BASE_URL": url}})).await;
+    assert!(!warnings.contains("reach no host"), "{warnings}");
+    let warnings = update(json!({"delete_config": ["OPENAI_BASE_URL"]})).await;
+    assert!(warnings.contains(&remedy), "{warnings}");
 }
 
-/// Release 0.1.9 accepted such a connector.
 #[tokio::test]
 async fn a_base_url_repairs_a_connector_whose_keys_reach_no_host_only_at_its_server() {
     use evermint_core::command::{Command, UpdateConnector};
