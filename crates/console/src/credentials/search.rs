@@ -301,7 +301,7 @@ mod tests {
             },
             workspace,
             shard: ShardId(0),
-            value,
+            value: value.map(Box::new),
             generation: Generation(1),
             refresh: None,
             attempt: Attempt(0),

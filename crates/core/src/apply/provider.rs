@@ -389,7 +389,7 @@ impl Tx<'_> {
             position: self.stamp.position,
         };
         self.expire_by_date(&mut value, given.expires_at);
-        credential.value = Some(value);
+        credential.value = Some(Box::new(value));
         credential
     }
 

@@ -61,7 +61,7 @@ pub struct Credential {
     /// The shard, which determines the owning replica.
     pub shard: ShardId,
     /// The current value, if there is one.
-    pub value: Option<Value>,
+    pub value: Option<Box<Value>>,
     /// The number of committed mints; for a static credential, the number of values.
     pub generation: Generation,
     /// The refresh; `None` for a static credential.
@@ -73,7 +73,7 @@ pub struct Credential {
     /// and the new configuration never overlap.
     pub phase: Phase,
     /// The outcome of the newest settled ticket.
-    pub settled: Option<Settled>,
+    pub settled: Option<Box<Settled>>,
     /// The newest log position that changed what bundles contain of this credential. It contributes
     /// to their generation.
     pub touched: Position,

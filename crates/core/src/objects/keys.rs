@@ -229,7 +229,7 @@ pub fn sealed_in_credential(credential: &Credential) -> impl Iterator<Item = (Pl
             refusal: _,
             generation: _,
             position: _,
-        } = value;
+        } = &**value;
         outputs
     });
 

@@ -370,7 +370,7 @@ fn g1_g3_tickets_are_fenced(was: &Credential, is: &Credential) -> Result<(), Vio
     // or when the token of a connection is dropped.
     let may_lose_value = is.refresh.is_none() || is.is_derived() || is.is_connection();
     let is_dropped = is.value.is_none() && may_lose_value && was.refresh.is_some();
-    let is_unchanged = is_same_value(was.value.as_ref(), is.value.as_ref());
+    let is_unchanged = is_same_value(was.value.as_deref(), is.value.as_deref());
     if is.generation == was.generation && !is_unchanged && !is_dropped {
         return violated("G3 fenced results", format!("{}: value changed", is.id));
     }
@@ -609,13 +609,13 @@ fn g6_bundles_never_grow_older(before: &State, after: &State) -> Result<(), Viol
             let attached = inputs.attached.iter().map(|a| {
                 let credentials = a.credentials.iter().map(|c| {
                     let epoch = c.refresh.as_ref().map(|r| r.epoch);
-                    (c.id.clone(), c.value.as_ref().map(without_secrets), epoch)
+                    (c.id.clone(), c.value.as_deref().map(without_secrets), epoch)
                 });
                 let credentials: Vec<_> = credentials.collect();
                 (a.provider.config.clone(), a.profile.clone(), credentials)
             });
             let routes = inputs.routes.iter().map(|r| {
-                let value = r.credential.as_ref().and_then(|c| c.value.as_ref());
+                let value = r.credential.as_ref().and_then(|c| c.value.as_deref());
                 let value = value.map(without_secrets);
                 let config = r.provider.config.clone();
                 (r.route.clone(), config, r.profile.clone(), value)

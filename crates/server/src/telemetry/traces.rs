@@ -13,7 +13,7 @@ use std::time::SystemTime;
 
 use anyhow::Result;
 use evermint_core::command::Command;
-use evermint_core::credential::{Settled, TicketEnd};
+use evermint_core::credential::TicketEnd;
 use evermint_core::id::{CredentialId, ReplicaId, TicketId};
 use evermint_core::port::{StateView, Touched};
 use evermint_core::record::Key;
@@ -122,12 +122,10 @@ impl Traces {
                     && let Some(credential) = change.state.credentials.get(id)
                     && let Some(value) = &credential.value
                     && value.position > position
-                    && let Some(Settled {
-                        ticket,
-                        end: TicketEnd::Committed(_),
-                    }) = credential.settled
+                    && let Some(settled) = &credential.settled
+                    && matches!(settled.end, TicketEnd::Committed(_))
                 {
-                    self.add(MintStep::new("serve", id, ticket), None);
+                    self.add(MintStep::new("serve", id, settled.ticket), None);
                 }
             }
             position = change.state.meta.position;

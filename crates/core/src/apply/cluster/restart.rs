@@ -203,10 +203,10 @@ impl Tx<'_> {
                     is_forced: false,
                 }));
             } else {
-                credential.settled = Some(Settled {
+                credential.settled = Some(Box::new(Settled {
                     ticket: ticket.id,
                     end: TicketEnd::Superseded,
-                });
+                }));
             }
         }
 

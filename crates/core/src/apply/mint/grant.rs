@@ -138,10 +138,10 @@ impl Tx<'_> {
             }
             Phase::InDoubt(doubt) => {
                 self.supersede(refresh, doubt);
-                credential.settled = Some(Settled {
+                credential.settled = Some(Box::new(Settled {
                     ticket: doubt.ticket.id,
                     end: TicketEnd::Superseded,
-                });
+                }));
             }
             Phase::Idle => {}
         }

@@ -276,7 +276,7 @@ impl Tx<'_> {
 /// Closes a ticket, and records its end for [`original_outcome`].
 pub(super) fn settle(credential: &mut Credential, ticket: TicketId, end: TicketEnd) {
     credential.phase = Phase::Idle;
-    credential.settled = Some(Settled { ticket, end });
+    credential.settled = Some(Box::new(Settled { ticket, end }));
 }
 
 /// The outcome of the command that settled a ticket, which a duplicate gets again.

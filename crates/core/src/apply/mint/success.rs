@@ -112,7 +112,7 @@ impl Tx<'_> {
     ) -> Option<Value> {
         credential.generation = credential.generation.next();
         credential.touched = self.stamp.position;
-        credential.value.replace(Value {
+        let old = credential.value.replace(Box::new(Value {
             outputs: mint.outputs.clone().into(),
             issued_at: ticket.granted_at,
             expires_at: lifetime_ms.map(|ms| ticket.granted_at + Duration::from_millis(ms)),
@@ -120,7 +120,8 @@ impl Tx<'_> {
             refusal: None,
             generation: credential.generation,
             position: self.stamp.position,
-        })
+        }));
+        old.map(|old| *old)
     }
 
     /// Makes the next mint due this long after the grant of `ticket`.

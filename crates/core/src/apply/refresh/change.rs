@@ -457,10 +457,10 @@ impl Tx<'_> {
             refresh.due_at = refresh.due_at.max(self.stamp.at + wait);
         }
 
-        credential.settled = Some(Settled {
+        credential.settled = Some(Box::new(Settled {
             ticket: ticket.id,
             end: settled,
-        });
+        }));
         let id = credential.id.clone();
         self.put_credential(credential);
         self.audit_mint(&id, &ticket, audited);

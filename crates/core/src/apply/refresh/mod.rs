@@ -324,10 +324,10 @@ pub(super) fn make_due(refresh: &mut Refresh, at: UnixMs) {
 /// its ticket has expired, and nothing depends on the outcome any more.
 pub(super) fn drop_doubt(credential: &mut Credential) {
     if let Phase::InDoubt(doubt) = &credential.phase {
-        credential.settled = Some(Settled {
+        credential.settled = Some(Box::new(Settled {
             ticket: doubt.ticket.id,
             end: TicketEnd::Voided,
-        });
+        }));
         credential.phase = Phase::Idle;
     }
 }

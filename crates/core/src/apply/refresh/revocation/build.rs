@@ -222,7 +222,7 @@ impl Tx<'_> {
 /// issuer, and must not be sent to this one.
 pub(in crate::apply::refresh) fn minted_value(credential: &Credential) -> Option<&Value> {
     let refresh = credential.refresh.as_ref()?;
-    let value = credential.value.as_ref();
+    let value = credential.value.as_deref();
 
     // The epoch of a refresh is the log position at which it was configured.
     value.filter(|v| v.position.0 > refresh.epoch.0)
