@@ -17,7 +17,7 @@ from contextlib import closing
 from pathlib import Path
 
 from .cluster import Cluster
-from .faults import FAULTS
+from .faults import FAULTS, upgrade
 from .http import request
 from .issuer import Issuer
 from .site import Site
@@ -59,6 +59,8 @@ async def measure(site: Site, args: argparse.Namespace) -> None:
     for name in args.fault:
         await site.cluster.healthy_leader()
         await FAULTS[name](site, name)
+    if args.upgrade_to:
+        await upgrade(args.upgrade_to.resolve(), site, "upgrade")
     site.note("wrong tokens", readers.wrong_tokens)
     site.note("overlapping requests", site.issuer.overlaps.value)
 
@@ -89,6 +91,7 @@ def main() -> None:
     parser.add_argument("--users", type=int, default=100_000)
     parser.add_argument("--active", type=float, default=0.1, help="the share of the users who are read regularly")
     parser.add_argument("--fault", nargs="+", choices=FAULTS, default=[], metavar="FAULT", help=", ".join(FAULTS))
+    parser.add_argument("--upgrade-to", type=Path, metavar="PROGRAM", help="a later release, which replaces the program after the faults")
     parser.add_argument("--fault-seconds", type=float, default=120, help="how long an outage or an absence lasts")
     parser.add_argument("--every", type=float, default=50, help="seconds between two reads of an active user")
     parser.add_argument("--lifetime", type=int, default=240, help="seconds for which a token is valid")

@@ -8,8 +8,9 @@ import subprocess
 import time
 from collections.abc import Callable, Coroutine
 from functools import partial
+from pathlib import Path
 
-from .cluster import wait_for
+from .cluster import Replica, wait_for
 from .http import request_json
 from .issuer import Mode, refresh_token
 from .readers import CONNECTOR
@@ -51,10 +52,32 @@ async def kill_leader(site: Site, name: str) -> None:
 
 async def restart_each(site: Site, name: str) -> None:
     async with site.measure(name):
-        for replica in site.cluster.replicas:
-            await site.cluster.stop(replica, signal.SIGTERM)
-            await site.cluster.start(replica)
-            await site.cluster.healthy_leader()
+        await replace_programs(site, site.cluster.program, site.cluster.replicas)
+
+
+async def replace_programs(site: Site, program: Path, replicas: list[Replica]) -> None:
+    site.cluster.program = program
+    for replica in replicas:
+        await site.cluster.stop(replica, signal.SIGTERM)
+        await site.cluster.start(replica)
+        await site.cluster.healthy_leader()
+
+
+async def upgrade(successor: Path, site: Site, name: str) -> None:
+    """Upgrades two replicas and rolls them back. Then it upgrades all, which raises the feature level."""
+    cluster = site.cluster
+    release, old_level = cluster.program, (await cluster.status())["feature_level"]
+
+    async def has_new_level() -> bool:
+        return bool((await cluster.status())["feature_level"] > old_level)
+
+    async with site.measure(f"{name} and rollback"):
+        await replace_programs(site, successor, cluster.replicas[:2])
+        await replace_programs(site, release, cluster.replicas[:2])
+    async with site.measure(name):
+        await replace_programs(site, successor, cluster.replicas)
+        await wait_for("the new feature level", has_new_level)
+        await asyncio.sleep(RECOVERY_SECONDS)
 
 
 async def stop_all(site: Site, name: str) -> None:

@@ -22,11 +22,15 @@ from sandbox import HERE
 SECONDS = 60 * int(os.environ.get("EVERMINT_TEST_MINUTES", "3"))
 TOKEN_SECONDS = 120
 EXAMPLE = re.search(r"(?s)```python\n(.*?)```", (HERE.parents[2] / "docs/getting-started.md").read_text())[1]
-# Without the SDK's retries, the first failed call ends the program.
+# Without the SDK's retries, the first failed call ends the program. Its clock stops while it waits for a core, so that
+# only slow calls, and no busy machine, can lower their number.
 PROGRAM = f"""import sys, time
 sys.stderr = sys.stdout
-end = time.monotonic() + {SECONDS}
-while time.monotonic() < end:
+def clock():
+    with open("/proc/self/schedstat") as times:
+        return time.monotonic() - int(times.read().split()[1]) / 1e9
+end = clock() + {SECONDS}
+while clock() < end:
 {textwrap.indent(EXAMPLE.replace("Anthropic()", "Anthropic(max_retries=0)"), "    ")}
     time.sleep(0.5)
 """

@@ -82,7 +82,9 @@ def owner(text):
 
 
 @pytest.mark.parametrize("setup", GOOGLE)
-def test_gcloud(site, setup):
+def test_gcloud(site, setup, monkeypatch):
+    # On a busy machine, a run of gcloud can take longer than the last quarter of the mock's usual lifetime.
+    monkeypatch.setattr("mocks.people.LIFETIME", 3600)
     logins, shell = GOOGLE[setup]
     with laptop_with_tool(site, GCLOUD) as laptop:
         laptop.write(".config/gcloud/active_config", "default")

@@ -22,7 +22,7 @@ use tonic::Code;
 
 use crate::common::context::ClientContext;
 use crate::common::deletion::delete_each;
-use crate::common::hints::hint;
+use crate::common::hints::{self, hint};
 use crate::common::prompt::ProgressLine;
 use crate::common::value::{KeyValue, ValueReader, user_id};
 use crate::common::{GetArgs, ListArgs, PAGE, all_pages};
@@ -222,6 +222,7 @@ async fn create(args: CreateArgs, client: &ClientContext) -> Result<()> {
     let is_registered_dynamically = is_registered_dynamically.is_some_and(|kind| kind == "dynamic");
     let answer = client.gateways.write(request).await?;
     client.out.report(&done, &answer)?;
+    hints::warn(&answer.warnings);
 
     let connector = answer.connector.unwrap_or_default();
     for setting in connector
@@ -307,6 +308,7 @@ async fn update(args: UpdateArgs, client: &ClientContext) -> Result<()> {
 
     let has_secret = !request.credentials.is_empty();
     let mut answer = client.gateways.write(request).await?;
+    hints::warn(&answer.warnings);
     if let Some(connector) = &mut answer.connector {
         follow_reschedule(connector, client).await;
     }

@@ -107,18 +107,17 @@ impl<'s> Operator<'s> {
         self.shell.write("key", "made-up");
         if let Err(error) = self.create() {
             // Only an incomplete command may be refused, and its error names what is missing.
-            let remedy = match (self.form, self.settings.len()) {
-                (Form::OwnWatsonx, _) => "--token-url",
-                (Form::ConnectorServer, 1) => "OPENAI_BASE_URL",
-                _ => return Err(error),
-            };
             tally.refusals += 1;
-            return error.contains(remedy).then_some(()).ok_or(error);
+            let is_expected = self.form == Form::OwnWatsonx && error.contains("--token-url");
+            return is_expected.then_some(()).ok_or(error);
         }
         if self.form == Form::OwnWatsonx {
             return Err("IBM Cloud gets the key of another watsonx".to_owned());
         }
 
+        if self.form == Form::ConnectorServer && self.settings.len() == 1 {
+            self.add_base_url()?;
+        }
         if self.is_connector() {
             self.rotate()?;
             self.shell
@@ -172,6 +171,17 @@ impl<'s> Operator<'s> {
             line += &format!(" --config {name}={value}");
         }
         self.shell.run(&line)
+    }
+
+    /// Follows the warning that `server.KEY` alone leads no calls to a connector's server.
+    fn add_base_url(&mut self) -> Result<(), String> {
+        let url = self.server.url();
+        let remedy = format!("connector update llm --config OPENAI_BASE_URL={url}");
+        if !self.shell.warnings.contains(&remedy) {
+            return Err(format!("no warning has `{remedy}`"));
+        }
+        self.settings.push(("OPENAI_BASE_URL".to_owned(), url));
+        self.shell.run(&remedy)
     }
 
     fn import(&mut self, variables: &[(&str, &str)]) -> Result<(), String> {

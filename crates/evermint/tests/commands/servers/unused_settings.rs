@@ -169,3 +169,16 @@ async fn the_suggested_command_moves_a_key_to_the_server_in_a_misnamed_setting()
     assert!(applied.err.contains(remedy), "{applied:#?}");
     team.0.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_commands_for_a_connector_warn_about_a_setting_without_effect() {
+    let team = Team::start().await;
+    for line in [
+        "connector create own --type openai --config server.OPENAI_API_KEY=https://old.example/v1",
+        "connector update own --config server.OPENAI_API_KEY=https://new.example/v1",
+    ] {
+        let ran = team.ok(line);
+        assert!(ran.err.contains("keys reach no host"), "{ran:#?}");
+    }
+    team.0.stop().await;
+}

@@ -40,11 +40,13 @@ impl Connectors for Services {
         let v1::UpdateConnectorResponse {
             connector,
             position,
+            warnings,
             ..
         } = self.change_connector(&call, &subject, change).await?;
         Ok(Response::new(v1::CreateConnectorResponse {
             connector,
             position,
+            warnings,
         }))
     }
 
@@ -354,6 +356,7 @@ impl Services {
             connector: self.connectors(&written.state, stored.as_slice()).pop(),
             position: written.position.0,
             pending: written.result.is_pending,
+            warnings: written.result.changes.warnings,
         })
     }
 }
