@@ -360,7 +360,12 @@ impl Draft<'_> {
 
         for address in addresses {
             // If the old value was moved away, the stored routes were set for that value.
-            let is_return = !has_declared_route && before.was_moved_from(key, &address);
+            let was_moved = before.was_moved_from(key, &address);
+
+            // A file may keep an outdated base URL, but a command gives the vendor's on purpose.
+            let chooses_vendor =
+                !supplied.is_declaration && view.has_base_url_at_vendor() && !is_present(&address);
+            let is_return = !has_declared_route && (was_moved || chooses_vendor);
             if !(address.has_new_host || !is_routed || is_return) {
                 continue;
             }

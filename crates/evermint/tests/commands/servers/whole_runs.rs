@@ -224,7 +224,7 @@ async fn a_diff_shows_where_the_keys_of_a_connector_move() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_key_beside_an_outdated_base_url_gets_a_warning_whose_setting_moves_it() {
+async fn a_new_key_returns_to_an_unchanged_base_url_by_a_command_and_a_file_gets_a_warning() {
     const AT_VENDOR: &str = "base_url: 'https://api.openai.com/v1'";
     let team = Team::start().await;
     team.create(
@@ -234,12 +234,17 @@ async fn a_new_key_beside_an_outdated_base_url_gets_a_warning_whose_setting_move
     let moved = team.apply(&(file + &route_to_gateway("corp")));
     assert!(!moved.err.contains("has not changed"), "{moved:#?}");
 
-    let update = "provider update llm --credential OPENAI_API_KEY=newer --config base_url=https://api.openai.com/v1";
-    let unclear = team.ok(update);
+    team.0.write("newer", "newer");
+    let rotation =
+        static_key(&format!(", config: {{{AT_VENDOR}}}")).replace("file: key", "file: newer");
+    let unclear = team.apply(&rotation);
     let warning = "stays at llm.corp.example:443/v1/**, because base_url has not changed";
     assert!(unclear.err.contains(warning), "{unclear:#?}");
 
-    team.ok("provider update llm --credential OPENAI_API_KEY=newest --config server.OPENAI_API_KEY=https://api.openai.com/v1");
-    assert!(team.hosts_with("newest").contains("api.openai.com"));
+    // A command that gives the vendor's URL returns to it.
+    let returned = team.ok("provider update llm --credential OPENAI_API_KEY=newest --config base_url=https://api.openai.com/v1");
+    assert!(returned.err.contains("route corp stops"), "{returned:#?}");
+    let hosts = team.hosts_with("newest");
+    assert!(hosts.contains("api.openai.com") && !hosts.contains("llm.corp.example"));
     team.0.stop().await;
 }
