@@ -193,7 +193,7 @@ impl Findings {
         } else if self.has_reached(Reach::Call) {
             return self.called_hosts();
         } else if is_isolated {
-            "no call reached the agent; if --isolate hid a file, variable or port, add --read, --env or --allow-local"
+            "no call reached the agent; if --isolate was in the way, add --read, --write, --env or --allow-local"
         } else if tracing::enabled!(target: DECISIONS, tracing::Level::DEBUG) {
             "no call reached the agent"
         } else {

@@ -14,7 +14,7 @@ use evermint_isolation::{
 use evermint_process::exit::advised;
 use evermint_process::stdio::note;
 
-use super::options::{AgentArgs, explained};
+use super::options::{AgentArgs, explained, remedy_for_command};
 use crate::common::gateways::ClientArgs;
 use crate::context;
 use crate::personal::ReplicaDirectory;
@@ -234,10 +234,20 @@ impl EnterArgs {
         match self.step {
             Step::Start => Err(
                 match enter(&self.dir, &self.addresses, &self.command, warn) {
-                    error @ Error::Agent(evermint_agent::Error::Command { .. }) => advised(
-                        error.to_string(),
-                        "check that the program is in the PATH, and add its files with --read",
-                    ),
+                    Error::Agent(
+                        ref error @ evermint_agent::Error::Command {
+                            ref command,
+                            ref source,
+                        },
+                    ) => {
+                        let hidden =
+                            "if --isolate hides the program or its files, add them with --read";
+                        let advice = match remedy_for_command(command, source) {
+                            Some(remedy) => format!("{remedy}; {hidden}"),
+                            None => hidden.to_owned(),
+                        };
+                        advised(error.to_string(), advice)
+                    }
                     error => error.into(),
                 },
             ),

@@ -1,6 +1,7 @@
 //! The options of `agent serve` and `agent run`, and the agent that they describe.
 
-use std::path::PathBuf;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Result, bail};
 use clap::ValueEnum;
@@ -345,9 +346,26 @@ pub(super) fn explained(error: Error) -> anyhow::Error {
                 hint!("sandbox token SANDBOX")
             ),
         },
-        Error::Command { .. } => "check that the program is in the PATH",
+        Error::Command { command, source } => match remedy_for_command(command, source) {
+            Some(remedy) => remedy,
+            // Its text has the cause already.
+            None => return anyhow::anyhow!("{error}"),
+        },
     };
     advised(error.to_string(), advice)
+}
+
+/// What to do about a `command` that cannot be started, if the system's error does not say it.
+pub(super) fn remedy_for_command(command: &str, error: &std::io::Error) -> Option<&'static str> {
+    let is_path = command.contains('/');
+    match error.kind() {
+        ErrorKind::NotFound if !is_path => Some("check that the program is in the PATH"),
+        ErrorKind::NotFound if Path::new(command).is_file() => Some(
+            "the file exists, but not its interpreter; check its #! line, and that it has no Windows line ends",
+        ),
+        ErrorKind::PermissionDenied => Some("make the file executable"),
+        _ => None,
+    }
 }
 
 #[cfg(test)]

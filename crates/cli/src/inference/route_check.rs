@@ -30,9 +30,7 @@ pub async fn report(
             describe_response(&answer),
             advice(&answer, url)
         ),
-        Err(CheckError::Failed(cause)) => {
-            format!("failed: {cause}; if only the sandboxes can reach the API, use --no-check")
-        }
+        Err(CheckError::Failed(cause)) => format!("failed: {cause}"),
         Err(CheckError::NotPossible(cause)) => format!("was not made: {cause}"),
     };
     note(&format!(

@@ -24,6 +24,9 @@ pub struct ErasureArgs {
 impl ErasureArgs {
     /// Waits, if requested, until the deleted data is purged everywhere.
     pub async fn wait(&self, done: &Deletions, client: &ClientContext) -> Result<()> {
+        let Some(bound) = self.wait_erased else {
+            return Ok(());
+        };
         let deleted = done.deletions.iter().filter(|d| d.deleted);
 
         // A revocation keeps its secrets until it has finished, so the log has to be erased up to
@@ -32,7 +35,13 @@ impl ErasureArgs {
         let newest = deleted
             .map(|d| d.position.max(revocations_end(d).unwrap_or(0)))
             .max();
-        let (Some(bound), Some(position)) = (self.wait_erased, newest) else {
+
+        // An object that is missing may have been deleted by an earlier run, whose wait has failed.
+        let newest = match newest {
+            None => newest_deletion(client).await?,
+            known => known,
+        };
+        let Some(position) = newest else {
             return Ok(());
         };
 
@@ -56,6 +65,13 @@ impl ErasureArgs {
         note("erased from the logs of all replicas");
         Ok(())
     }
+}
+
+/// The position of the cluster's newest deletion. Replicas before 0.1.10 do not report it.
+async fn newest_deletion(client: &ClientContext) -> Result<Option<u64>> {
+    let request = evermint_proto::v1::GetClusterStatusRequest::default();
+    let status = client.gateways.read(request).await?;
+    Ok(status.deleted_position.filter(|position| *position > 0))
 }
 
 /// Returns the replicas whose logs may contain entries up to `position`.

@@ -116,6 +116,10 @@ fn warn_of_missing_token(name: &str, outcome: MintOutcome, status: &v1::RefreshS
                 status.credential_key
             )
         ));
+    } else if status.remedy.is_empty() {
+        // The issuer has not refused anything, so the secret may well be right.
+        let rotate = hint!("provider rotate {} --wait", name);
+        note(&format!("try: {remedy}, or start one with {rotate}"));
     } else {
         note(&format!(
             "try: {remedy}; {} shows the next steps, and {} replaces a secret",

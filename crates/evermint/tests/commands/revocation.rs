@@ -262,3 +262,17 @@ async fn a_revocation_warns_of_a_mint_in_doubt_and_leaves_no_fresh_credential() 
     );
     env.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_repeated_deletion_waits_for_the_erasure_of_the_first() {
+    let env = TestEnv::start().await;
+    env.user("ann", "revoke");
+    env.run_ok(&["provider", "delete", "ann", "--yes"]);
+
+    let repeated = env.run_ok(&["provider", "delete", "ann", "--wait-erased"]);
+    assert!(repeated.err.contains("erased from"), "{repeated:?}");
+    let status = env.json(&["cluster", "status"]);
+    let erased = status["replicas"][0]["erased_position"].as_u64().unwrap();
+    assert!(erased >= status["deleted_position"].as_u64().unwrap());
+    env.stop().await;
+}

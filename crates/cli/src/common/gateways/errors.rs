@@ -204,6 +204,8 @@ pub(super) fn no_gateway_error(failures: &[(&str, Status)]) -> anyhow::Error {
             "again in a moment: the cluster may be electing a leader; {} lists the replicas",
             hint!("cluster status")
         )
+    } else if is_running_elsewhere(failures) {
+        "your local replica is running at another address; unset EVERMINT_GATEWAY, or add --context local"
     } else if failures.iter().all(|(url, _)| personal::is_local(url)) {
         "start your local replica with `evermint up` or a demonstration with `evermint dev`, or name a running cluster with --gateway"
     } else {
@@ -214,6 +216,15 @@ pub(super) fn no_gateway_error(failures: &[(&str, Status)]) -> anyhow::Error {
         format!("no gateway could serve the call ({})", lines.join("; ")),
         advice,
     )
+}
+
+/// Whether `EVERMINT_GATEWAY` has led to another local address than that of a running personal replica.
+fn is_running_elsewhere(failures: &[(&str, Status)]) -> bool {
+    let variable = std::env::var("EVERMINT_GATEWAY").unwrap_or_default();
+    let is_named = |url: &str| variable.contains(url.trim_end_matches('/'));
+    let mut urls = failures.iter().map(|(url, _)| *url);
+    urls.all(|url| is_named(url) && personal::is_local(url))
+        && personal::ReplicaDirectory::personal().is_some_and(|replica| replica.is_running())
 }
 
 /// The invalid fields that a gateway lists in the `BadRequest` details of a status.

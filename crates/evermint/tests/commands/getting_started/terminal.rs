@@ -103,6 +103,7 @@ fn the_replica_and_its_contexts() {
             "evermint whoami",
             "evermint cluster backup --out backup",
             "evermint provider list --workspace team",
+            "EVERMINT_GATEWAY=$(sed s/https/http/ url) evermint provider list",
             "evermint context set team --gateway $(cat url) --admin-token-file .evermint/admin-token",
             "evermint context use team",
             "evermint provider list",
@@ -320,6 +321,9 @@ fn a_failed_run_names_what_a_provider_lacks() {
         &[
             "evermint agent run --provider empty -- true",
             "evermint agent run --provider empty -- false",
+            r"printf '#!/bin/sh\r\n' > dos; evermint agent run --provider lab -- ./dos",
+            "chmod +x dos; evermint agent run --provider lab -- ./dos",
+            "evermint agent run --provider lab -- ./missing",
             &format!("evermint agent run --provider lab -- {call}"),
             &format!("GITLAB_HOST=https://localhost evermint agent run --provider lab -- {call}"),
         ],

@@ -241,6 +241,7 @@ fn encode_status(status: &ClusterStatus, replica: &ReplicaState) -> v1::GetClust
         server_time_ms: replica.date().0,
         version: replica.limits.version.to_owned(),
         feature_level: state.meta.feature_level,
+        deleted_position: Some(state.meta.destroyed.0),
     }
 }
 
