@@ -4,6 +4,8 @@
 //! as in releases before 0.1.10. It is calculated from the states in memory, so it depends neither
 //! on packs nor on when a replica writes to sled.
 
+use std::collections::BTreeMap;
+
 use evermint_core::state::State;
 
 use super::layout::{self, TableRow};
@@ -11,8 +13,17 @@ use super::tables::TABLE_LABEL;
 use crate::storage::durable::Digest;
 
 /// The sums over all rows of a state.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Default)]
 pub(super) struct Content {
+    pub(super) total: Sums,
+    /// The share of each group in `total`. Nearly every command changes four groups, and this saves
+    /// encoding their old versions.
+    groups: BTreeMap<TableRow, Sums>,
+}
+
+/// The sums over some rows.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Sums {
     pub(super) digest: u64,
     /// The size of the rows without compression.
     pub(super) bytes: u64,
@@ -23,7 +34,7 @@ impl Content {
     pub(super) fn of_state(state: &State) -> Self {
         let mut content = Self::default();
         for row in layout::rows(state) {
-            content.replace(Self::default(), Self::of_row(&row, state));
+            content.add(&row, state);
         }
         content
     }
@@ -36,25 +47,34 @@ impl Content {
         rows: impl Iterator<Item = &'a TableRow>,
     ) {
         for row in rows {
-            self.replace(Self::of_row(row, old), Self::of_row(row, new));
+            let known = self.groups.remove(row);
+            if let Some(share) = known.or_else(|| Sums::of_row(row, old)) {
+                self.total.digest = self.total.digest.wrapping_sub(share.digest);
+                self.total.bytes = self.total.bytes.saturating_sub(share.bytes);
+            }
+            self.add(row, new);
         }
     }
 
-    fn of_row(row: &TableRow, state: &State) -> Self {
-        let Some(value) = row.value(state) else {
-            return Self::default();
+    fn add(&mut self, row: &TableRow, state: &State) {
+        let Some(share) = Sums::of_row(row, state) else {
+            return;
         };
-        Self {
+        self.total.digest = self.total.digest.wrapping_add(share.digest);
+        self.total.bytes += share.bytes;
+        if !matches!(row, TableRow::Single(_)) {
+            self.groups.insert(row.clone(), share);
+        }
+    }
+}
+
+impl Sums {
+    /// `None` if the row has no records in `state`.
+    fn of_row(row: &TableRow, state: &State) -> Option<Self> {
+        let value = row.value(state)?;
+        Some(Self {
             digest: Digest::of_record(TABLE_LABEL, &row.key(), &value).sum,
             bytes: value.len() as u64,
-        }
-    }
-
-    fn replace(&mut self, old: Self, new: Self) {
-        self.digest = self
-            .digest
-            .wrapping_sub(old.digest)
-            .wrapping_add(new.digest);
-        self.bytes = self.bytes.saturating_sub(old.bytes) + new.bytes;
+        })
     }
 }

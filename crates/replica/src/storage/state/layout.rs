@@ -15,7 +15,7 @@
 
 use std::collections::BTreeSet;
 
-use evermint_core::encoding::{decode, encode};
+use evermint_core::encoding::{decode, encode_after};
 use evermint_core::id::Position;
 use evermint_core::record::{BadRecord, Key};
 use evermint_core::state::State;
@@ -36,8 +36,11 @@ const PACK: u8 = b'v';
 /// about one chunk. This is part of the stored format.
 const GROUP_LEN: u64 = 16;
 
+/// Enough for most groups, so that their buffer does not have to grow.
+const GROUP_BYTES: usize = 8 * 1024;
+
 /// Identifies a row. A group is named by its first audit number or position.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum TableRow {
     Single(Key),
     Audit(u64),
@@ -72,24 +75,29 @@ impl TableRow {
 
     /// The content of the row in `state`; `None` if it has no records.
     pub(super) fn value(&self, state: &State) -> Option<Vec<u8>> {
-        let record = |key: &Key| {
-            let is_here = Self::for_key(state, key)? == *self;
-            is_here.then(|| state.record(key))?
-        };
         let keys: Vec<_> = match *self {
-            Self::Single(ref key) => return record(key),
-            Self::Audit(first) => (first..first + GROUP_LEN).map(Key::Audit).collect(),
+            Self::Single(ref key) => {
+                let is_here = Self::for_key(state, key)? == *self;
+                return is_here.then(|| state.record(key))?;
+            }
+            Self::Audit(first) => {
+                let since = state.meta.grouped_since?;
+                let records = state.audit.range(first..first + GROUP_LEN);
+                let grouped = records.filter(|(_, record)| record.position >= since);
+                grouped.map(|(number, _)| Key::Audit(*number)).collect()
+            }
             Self::Answers(first) => {
-                let requests = state.answered_in(Position(first)..Position(first + GROUP_LEN));
-                requests.map(Key::Answer).collect()
+                let end = Position(first + GROUP_LEN);
+                let start = state.meta.grouped_since?.clamp(Position(first), end);
+                state.answered_in(start..end).map(Key::Answer).collect()
             }
         };
 
         let records: Vec<(ByteBuf, ByteBuf)> = keys
             .iter()
-            .filter_map(|key| record(key).map(|value| (key.to_bytes().into(), value.into())))
+            .filter_map(|key| Some((key.to_bytes().into(), state.record(key)?.into())))
             .collect();
-        (!records.is_empty()).then(|| encode(&records))
+        (!records.is_empty()).then(|| encode_after(Vec::with_capacity(GROUP_BYTES), &records))
     }
 }
 

@@ -346,7 +346,10 @@ impl Writer {
     /// Closes the store if outdated rows take most of its space. It has at least doubled since it was
     /// last replaced, so the cost of replacing it is proportional to the writes since then.
     fn close_if_bloated(&mut self) {
-        let mut explained = self.content.map_or(0, |content| content.bytes);
+        let mut explained = self
+            .content
+            .as_ref()
+            .map_or(0, |content| content.total.bytes);
         if !self.state.has(Feature::PackedRecords) {
             explained *= UNPACKED_OVERHEAD;
         }
@@ -398,10 +401,10 @@ impl Writer {
     }
 
     fn publish_digest(&self) {
-        if let Some((content, applied)) = self.content.zip(self.meta.last_log_id) {
+        if let Some((content, applied)) = self.content.as_ref().zip(self.meta.last_log_id) {
             self.views.digests().add(StateDigest {
                 index: applied.index,
-                sum: content.digest,
+                sum: content.total.digest,
             });
         }
     }

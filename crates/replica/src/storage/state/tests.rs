@@ -168,7 +168,7 @@ fn the_newest_pack_with_a_row_decides_its_content() {
     for user in [7, 6, 3, 1] {
         let changed = change(&mut stored, &mut content, user);
         assert!(*StoredState::read(stored.store.clone()).unwrap().state == changed);
-        assert_eq!(content, Content::of_state(&changed));
+        assert_eq!(content.total, Content::of_state(&changed).total);
     }
     assert_eq!(stored.state.connection_count() as u128, USERS - 4);
     assert_eq!(stored.digest.chunks, first_chunks + 4);
@@ -196,10 +196,10 @@ fn at_level_10_each_record_has_its_row_and_the_digest_is_that_of_the_table() {
     let state = Arc::new(state_with_users(LEVEL_10));
     let mut content = Content::of_state(&state);
     let mut stored = StoredState::write(open(dir.path()), meta(), state).unwrap();
-    assert_eq!(content.digest, stored.digest.sum);
+    assert_eq!(content.total.digest, stored.digest.sum);
 
     let changed = change(&mut stored, &mut content, 1);
-    assert_eq!(content.digest, stored.digest.sum);
+    assert_eq!(content.total.digest, stored.digest.sum);
     assert_eq!(stored.digest.chunks, changed.keys().count() as u64);
 }
 
