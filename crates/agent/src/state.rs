@@ -135,6 +135,7 @@ impl Common {
             rejected_tokens: RejectedTokens::new(
                 self.limits.rotation,
                 self.metrics.reported.clone(),
+                self.target.clone(),
             ),
             probes: Probes::default(),
             working_attempts: WorkingAttempts::default(),

@@ -78,14 +78,22 @@ fn has_login_page(
     )
 }
 
-/// What a program without a token is told about a refresh that fails. The text of the issuer is not
-/// for sandboxes.
+/// What a program without a token is told about a refresh that fails or is gone. The text of the
+/// issuer is not for sandboxes.
 pub(crate) fn advice_for_programs(
     credential: &Credential,
     provider: &Provider,
     profile: Option<&Profile>,
 ) -> Option<String> {
-    let refresh = credential.refresh.as_ref()?;
+    let see_explanation = || {
+        let explain = suggest!("explain {}", provider.name).in_workspace(&provider.workspace);
+        format!("{explain} shows why")
+    };
+    let Some(refresh) = &credential.refresh else {
+        // Its token was revoked, or its refresh was deleted before the first mint.
+        return credential.value.is_none().then(see_explanation);
+    };
+
     let health = &refresh.health;
     let strategy = refresh.config.strategy;
     if health.cause.is_empty() {
@@ -104,9 +112,6 @@ pub(crate) fn advice_for_programs(
         Some(command) if health.verdict == Verdict::NeedsReauthorization => {
             format!("log in again with {command}")
         }
-        Some(_) | None => format!(
-            "{} shows why",
-            suggest!("explain {}", provider.name).in_workspace(&provider.workspace)
-        ),
+        Some(_) | None => see_explanation(),
     })
 }

@@ -278,9 +278,21 @@ impl Explanation {
             }
             _ => match changes::untested(refresh) {
                 Some(change) => change.remedy().to_owned(),
+                None if self.follows_refusal() => {
+                    "an API refused the previous token; if it refuses this one too, check the \
+                     account's roles, and the token's scopes and audience"
+                        .to_owned()
+                }
                 None => format!("no problem is known; to mint now, run {rotate}"),
             },
         }
+    }
+
+    /// Whether the newest mint has replaced a token that an API refused.
+    fn follows_refusal(&self) -> bool {
+        let newest = self.mints.last().and_then(|record| record.event.as_ref());
+        matches!(newest, Some(Event::Mint(mint))
+            if mint.reason() == v1::Reason::Rejected && mint.end() == End::Committed)
     }
 
     /// The state without its cause. Times are relative to that of `page`.

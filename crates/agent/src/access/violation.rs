@@ -143,6 +143,9 @@ impl Violation {
                 if request.is_upgrade {
                     options = format!("{options} {}", allow(WEBSOCKET));
                 }
+                if let Some(transfer) = git_transfer_path(path, request.uri.query()) {
+                    options = format!("{options} {}", option("allow", &format!("POST {transfer}")));
+                }
 
                 if path.ends_with("/graphql") {
                     options += " (that path takes every query and change that the token may make, \
@@ -161,6 +164,15 @@ impl Violation {
             }
         })
     }
+}
+
+/// git begins a fetch or a push by listing the references. Returns the path of the request that
+/// follows, which the rules have to allow too.
+fn git_transfer_path(path: &str, query: Option<&str>) -> Option<String> {
+    let repository = path.strip_suffix("/info/refs")?;
+    let service = query?.strip_prefix("service=")?;
+    let is_transfer = ["git-upload-pack", "git-receive-pack"].contains(&service);
+    is_transfer.then(|| format!("{repository}/{service}"))
 }
 
 /// A program's text, if it can be part of a rule that matches only this text. The user will paste the

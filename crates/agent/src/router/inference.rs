@@ -318,7 +318,8 @@ fn replaced_model(
         route.provider()
     );
     Some(format!(
-        "route {} replaced the program's model with {}; to keep a model, give it a route with {}",
+        "route {} replaced the program's model with {}; if that model is wrong, set the route again \
+         with another --model, or else give the program's model its own route with {}",
         route.name(),
         route.model(),
         state.target.aim(add_route)

@@ -193,7 +193,7 @@ impl Findings {
         } else if self.has_reached(Reach::Call) {
             return self.called_hosts();
         } else if is_isolated {
-            "no call reached the agent; if --isolate was in the way, add --read, --write, --env or --allow-local"
+            "no call reached the agent (-v lists possible causes, such as a file that needs --read)"
         } else if tracing::enabled!(target: DECISIONS, tracing::Level::DEBUG) {
             "no call reached the agent"
         } else {
@@ -249,7 +249,8 @@ impl Findings {
         if is_unexplained && !self.has_reached(Reach::Token) {
             // Calls that have arrived show that the program itself uses the proxy.
             causes.push(if self.has_reached(Reach::Call) {
-                "a child process or a library ignores HTTPS_PROXY, or does not get the variables"
+                "the calls above used the proxy, but another library or a child process may ignore \
+                 HTTPS_PROXY"
             } else {
                 "the program ignores HTTPS_PROXY, or does not pass its variables on to a child process"
             });

@@ -102,7 +102,7 @@ pub(super) fn refused_token(
             format!("{explain} shows the remedy")
         }
         (Refusal::Certain | Refusal::Possible, None) => format!(
-            "check that its account, scopes and audience are for this API; {explain} shows its last mints"
+            "check its account's roles, and its scopes and audience; {explain} shows its last mints"
         ),
     };
 
@@ -139,8 +139,8 @@ fn rate_limit_remedy(state: &AgentState, token: &RejectedToken) -> Option<String
         String::new()
     };
     Some(format!(
-        "it was renewed recently, so a refusal does not renew it again before {until:.0}; check that \
-         its account, scopes and audience are for this API{rotation}"
+        "it was renewed recently, so a refusal does not renew it again before {until:.0}; check its \
+         account's roles, and its scopes and audience{rotation}"
     ))
 }
 

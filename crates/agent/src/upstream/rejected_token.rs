@@ -11,6 +11,7 @@ use evermint_client::{Client, Credential, Report, Route, Token};
 use evermint_core::id::Generation;
 use evermint_core::refused_token::CONFIRM_AFTER;
 use evermint_core::suggest;
+use evermint_core::suggestion::Target;
 use evermint_metrics::IntCounter;
 use http::Uri;
 use jiff::Timestamp;
@@ -107,6 +108,8 @@ pub(crate) struct RejectedTokens {
     acceptances: Mutex<HashMap<(String, String), Instant>>,
     /// The metric of reported tokens.
     reports: IntCounter,
+    /// The cluster and the workspace for the commands in warnings.
+    target: Target,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -131,13 +134,14 @@ impl Reported {
 }
 
 impl RejectedTokens {
-    pub(crate) fn new(bound: Duration, reports: IntCounter) -> Self {
+    pub(crate) fn new(bound: Duration, reports: IntCounter, target: Target) -> Self {
         Self {
             bound,
             reported_tokens: Mutex::default(),
             remedies: Mutex::default(),
             acceptances: Mutex::default(),
             reports,
+            target,
         }
     }
 
@@ -234,9 +238,8 @@ impl RejectedTokens {
             Ok(Ok(outcome @ (Report::NotYet { .. } | Report::Stuck))) => {
                 if matches!(outcome, Report::Stuck) && !token.is_key && !was_stuck {
                     tracing::warn!(
-                        "the cluster cannot replace that token, which may need a new login; {} \
-                         shows the remedy",
-                        suggest!("explain {}", token.provider)
+                        "the cluster cannot replace that token; {} shows the remedy",
+                        self.target.aim(suggest!("explain {}", token.provider))
                     );
                 }
                 report.replacement_expected = false;

@@ -437,3 +437,27 @@ async fn a_suggested_rule_is_quoted_for_a_shell_and_has_no_wildcard() {
         assert!(line.ends_with(&format!("add --allow {rule}")), "{line}");
     }
 }
+
+#[tokio::test]
+async fn the_rules_that_are_suggested_for_a_push_allow_both_of_its_requests() {
+    let world = World::start(Config::default(), ok).await;
+    restrict(&world, 2, rules("read-code", &[], &[])).await;
+    let push = [
+        ("GET", "/acme/app.git/info/refs?service=git-receive-pack"),
+        ("POST", "/acme/app.git/git-receive-pack"),
+    ];
+    let status = async |(method, path)| {
+        let request = world.request(method, path).body(full("")).unwrap();
+        world.send(Link::Http1, request).await.status()
+    };
+
+    assert_eq!(status(push[0]).await, 403);
+    let line = world.running.agent.findings()[0].text.clone();
+    let words = line.split('\'');
+    let suggested = Vec::from_iter(words.filter_map(|word| word.strip_prefix("test:")));
+
+    restrict(&world, 3, rules("read-code", &suggested, &[])).await;
+    for request in push {
+        assert_eq!(status(request).await, 200, "{line}");
+    }
+}

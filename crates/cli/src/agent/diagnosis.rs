@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use evermint_agent::{Agent, ApiFailure};
-use evermint_core::profile::{Format, Profile};
+use evermint_core::profile::{Category, Format, Profile};
 use evermint_core::strategy::Strategy;
 use evermint_core::wildcard::endpoint_host;
 use evermint_environment::DECISIONS;
@@ -52,6 +52,27 @@ impl<'a> Diagnosis<'a> {
         for unused in join_all(reads).await.into_iter().flatten() {
             tracing::debug!(target: DECISIONS, "{}", unused.hint);
         }
+    }
+
+    /// Programs for OpenAI's and Anthropic's APIs reach other vendors' models only through a route.
+    /// Whether this program is one of them is unknown.
+    pub(super) async fn log_missing_routes(&self) {
+        for name in self.agent.unrouted_providers() {
+            if self.needs_route_for_models(&name).await == Some(true) {
+                let set = hint!("inference set --provider {} --model MODEL", name);
+                tracing::debug!(
+                    target: DECISIONS,
+                    "possible cause: provider {name} has no route, which a program for OpenAI's or \
+                     Anthropic's API needs; add one with {set}"
+                );
+            }
+        }
+    }
+
+    async fn needs_route_for_models(&self, provider: &str) -> Option<bool> {
+        let stored = self.provider(provider).await?;
+        let is_called_directly = ["openai", "anthropic"].contains(&stored.r#type.as_str());
+        Some(!is_called_directly && self.profile(&stored).await?.category == Category::Inference)
     }
 
     /// One more line about a failed call, if the cluster knows a likely cause.

@@ -292,8 +292,16 @@ impl AgentRunArgs {
         {
             lines.extend(self.why_no_token(&diagnosis, sandbox).await);
         }
-        for cause in agent.possible_causes() {
+        let causes = agent.possible_causes();
+        for cause in &causes {
             tracing::debug!(target: DECISIONS, "possible cause: {cause}");
+        }
+        let is_unexplained = !causes.is_empty();
+        if self.verbose
+            && is_unexplained
+            && let Some(diagnosis) = self.diagnosis(agent, client)
+        {
+            diagnosis.log_missing_routes().await;
         }
         lines
     }

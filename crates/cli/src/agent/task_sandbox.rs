@@ -105,7 +105,8 @@ impl TaskSandbox {
     /// Attaches the providers to the created sandbox.
     pub(super) async fn attach(&self) -> Result<()> {
         for terms in &self.attachments {
-            attach::set(&self.client, &self.name, terms.clone(), None).await?;
+            let attached = attach::set(&self.client, &self.name, terms.clone(), None).await;
+            attached.map_err(|error| with_own_remedy(error, &terms.provider))?;
         }
         note(&format!("sandbox {} created for this command", self.name));
         Ok(())
@@ -129,5 +130,23 @@ impl TaskSandbox {
                 hint!("sandbox delete {}", name)
             ));
         }
+    }
+}
+
+/// For two providers with the same variable, the gateway suggests a command for an existing sandbox.
+/// This sandbox is about to be deleted, so its remedy is an option. Only the message names the
+/// variable.
+fn with_own_remedy(error: anyhow::Error, provider: &str) -> anyhow::Error {
+    let message = error.to_string();
+    let collision = message.split_once("; ").and_then(|(problem, _)| {
+        let (variable, _) = problem.split_once(" already comes from provider ")?;
+        Some((problem, variable.strip_prefix("credential ")?))
+    });
+
+    match collision {
+        Some((problem, variable)) => anyhow::anyhow!(
+            "{problem}; add --variable {provider}:{variable}=NAME to give it another name"
+        ),
+        None => error,
     }
 }

@@ -132,7 +132,9 @@ pub fn expired_remedy(workspace: &str, provider: &str, key: &str) -> String {
     let update =
         suggest!("provider update {} --credential {}=@FILE", provider, key).in_workspace(workspace);
     format!(
-        "set a new value with {update}, or a later expiry; if its grant was revoked, log in again"
+        "set a new value with {update}, or a later expiry; if its refresh was deleted, {} shows how \
+         to add one again",
+        suggest!("provider refresh configure --help")
     )
 }
 

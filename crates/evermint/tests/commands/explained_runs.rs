@@ -35,6 +35,7 @@ impl Crm {
         let profile = format!(
             "id: crm\ncredentials: [{{name: key, env_vars: [CRM_KEY], auth_style: bearer}}]\n\
              endpoints: [{{host: 127.0.0.1, port: {port}}}]\n\
+             category: inference\n\
              inference: [{{base_url: 'http://127.0.0.1:{port}/v1'}}]\n"
         );
         env.run_ok(&[
@@ -448,6 +449,21 @@ async fn verbose_names_ssh_remotes_only_beside_a_token_for_git() {
         let ran = crm.run(options, "exit 128");
         assert_eq!(ran.err.contains("not with SSH"), is_named, "{}", ran.err);
     }
+    crm.env.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn verbose_names_a_provider_of_models_that_has_no_route() {
+    let crm = Crm::start().await;
+    let is_named = || {
+        let ran = crm.run(&["--provider=crm", "-v"], "exit 3");
+        ran.err.contains("provider crm has no route")
+    };
+    assert!(is_named());
+
+    let route = "inference set --provider=crm --model=m-1 --no-check";
+    crm.env.cli().run(route).succeeds();
+    assert!(!is_named());
     crm.env.stop().await;
 }
 

@@ -47,8 +47,9 @@ pub enum EndpointProblem {
     /// Neither a profile nor the settings allow this token endpoint.
     #[error(
         "at {host} is not among the allowed ones: list {host:?} in issuers.allow_endpoints of \
-         the replicas (--issuers-allow-endpoints of `serve` and `up`), or have an admin import a \
-         profile with it for the platform (see --platform in `evermint provider profile import --help`)"
+         the replicas (--issuers-allow-endpoints of `serve` and `up`; repeat the hosts that it has \
+         now), or have an admin import a profile with it for the platform (see --platform in \
+         `evermint provider profile import --help`)"
     )]
     NotAllowed { host: String },
     /// The settings do not list this URL, and it is of a kind that no profile can allow.

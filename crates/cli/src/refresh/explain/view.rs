@@ -159,6 +159,19 @@ mod tests {
     }
 
     #[test]
+    fn a_token_that_replaced_a_refused_one_is_not_called_free_of_problems() {
+        let mut explanation = explain(status());
+        explanation.mints[0].event = Some(Event::Mint(v1::MintEvent {
+            reason: v1::Reason::Rejected as i32,
+            end: End::Committed as i32,
+            ..Default::default()
+        }));
+
+        let remedy = explanation.remedy();
+        assert!(remedy.starts_with("an API refused the previous token"));
+    }
+
+    #[test]
     fn a_healthy_credential_waits_for_its_next_mint() {
         let answer = Explanations {
             server_time: Date(NOW),

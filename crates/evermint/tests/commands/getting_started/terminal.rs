@@ -304,6 +304,27 @@ endpoints: [{{host: 127.0.0.1, port: {port}}}]' | evermint provider profile impo
 }
 
 #[test]
+fn a_run_with_two_providers_of_one_type_names_the_option_that_separates_them() {
+    let user = user();
+    user.expect(
+        "evermint provider create work --type github --credential GITHUB_TOKEN=@key
+        evermint provider create own --type github --credential GITHUB_TOKEN=@key",
+        0,
+        "",
+    );
+
+    let run = "evermint agent run --provider work --provider own";
+    assert_session(
+        "same_variable",
+        &user,
+        &[
+            &format!("{run} -- true"),
+            &format!("{run} --variable own:GITHUB_TOKEN=OWN_TOKEN -- true"),
+        ],
+    );
+}
+
+#[test]
 fn a_failed_run_names_what_a_provider_lacks() {
     let user = user();
     user.expect(
