@@ -8,7 +8,6 @@
 use std::sync::Arc;
 
 use evermint_client::{Route, Snapshot};
-use evermint_core::suggest;
 use evermint_environment::protocols::serves;
 use evermint_environment::route_api::ApiForm;
 use evermint_metrics::Counted;
@@ -289,7 +288,7 @@ async fn send(
         };
         let sending = send_to_route(&mut exchange, route, request, known, content.streamed());
         if let Some(response) = sending.await? {
-            if let Some(hint) = replaced_model(state, route, call, response.status()) {
+            if let Some(hint) = replaced_model(route, call, response.status()) {
                 exchange.record().suspect(hint);
             }
             return Ok(response);
@@ -299,12 +298,7 @@ async fn send(
 
 /// Says that the route has replaced the model, if that may be why the API responded with `status`.
 /// The API's error names a model or a parameter that makes no sense to the program's author.
-fn replaced_model(
-    state: &AgentState,
-    route: Route<'_>,
-    call: &RoutedCall<'_>,
-    status: StatusCode,
-) -> Option<String> {
+fn replaced_model(route: Route<'_>, call: &RoutedCall<'_>, status: StatusCode) -> Option<String> {
     let may_depend_on_model = matches!(status.as_u16(), 400 | 403 | 404 | 413 | 422);
     if !may_depend_on_model
         || !call.has_model_of(route)
@@ -313,15 +307,9 @@ fn replaced_model(
         return None;
     }
 
-    let add_route = suggest!(
-        "inference set NAME --provider {} --model MODEL",
-        route.provider()
-    );
     Some(format!(
-        "route {} replaced the program's model with {}; if that model is wrong, set the route again \
-         with another --model, or else give the program's model its own route with {}",
+        "route {} replaced the program's model with {}",
         route.name(),
-        route.model(),
-        state.target.aim(add_route)
+        route.model()
     ))
 }

@@ -192,10 +192,10 @@ impl Findings {
              the agent's CA; let it use the certificates in $SSL_CERT_FILE"
         } else if self.has_reached(Reach::Call) {
             return self.called_hosts();
-        } else if is_isolated {
-            "no call reached the agent (-v lists possible causes, such as a file that needs --read)"
         } else if tracing::enabled!(target: DECISIONS, tracing::Level::DEBUG) {
             "no call reached the agent"
+        } else if is_isolated {
+            "no call reached the agent (-v lists possible causes, such as a file that needs --read)"
         } else {
             "no call reached the agent (-v lists possible causes)"
         };

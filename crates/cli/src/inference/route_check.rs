@@ -70,8 +70,11 @@ fn describe_response(answer: &CheckAnswer) -> String {
 
 fn advice(answer: &CheckAnswer, url: &str) -> &'static str {
     match answer.status {
+        401 | 403 if !url.is_empty() => {
+            "check that the provider's account may use this model; a gateway may also need --header"
+        }
         401 | 403 => {
-            "check that the provider's account may use this model, and its project id and region if it has any; a gateway may also need --header"
+            "check that the provider's account may use this model, and its project id and region if it has any"
         }
         429 | 500.. => "the route may be right: run the command again later",
         _ if !url.is_empty() => "check the model's name, --url and --protocol",

@@ -143,7 +143,9 @@ fn entra_remedy(number: u64) -> Option<&'static str> {
         700_016 => {
             "the application is not in this tenant: check client_id and the tenant in the token endpoint"
         }
-        90_002 => "the tenant does not exist: check the token endpoint",
+        90_002 => {
+            "the tenant does not exist: check AZURE_TENANT_ID, or the tenant in the token endpoint"
+        }
         700_027 => {
             "the assertion's signature is invalid: upload the certificate to the application"
         }

@@ -75,6 +75,24 @@ async fn a_token_without_a_refresh_token_is_served_until_the_next_login() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_remedy_for_a_login_that_ends_with_its_token_names_the_scope() {
+    let env = TestEnv::start().await;
+    let service = Service::start(|r| {
+        let alone = json!({"refresh_token": null, "expires_in": 3_600});
+        (r.path == "/token" && r.count == 0).then(|| tokens(r, &alone))
+    })
+    .await;
+    let explained = || env.run(&["explain", "p"]).out;
+
+    service.log_in(&env, DISCOVER).await.unwrap();
+    assert!(explained().contains("offline_access"), "{}", explained());
+
+    service.log_in(&env, "").await.unwrap();
+    assert!(!explained().contains("offline_access"), "{}", explained());
+    env.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_login_outlasts_a_passing_error_of_each_endpoint() {
     let env = TestEnv::start().await;
     let service = Service::start(|r| {

@@ -306,6 +306,9 @@ pub(crate) fn refresh(
     {
         remedy.push_str(&format!(" ({command})"));
     }
+    if login_ends_soon && health.cause.is_empty() {
+        remedy.extend(login_advice::missing_refresh_token(state, credential));
+    }
     if refresh.pending().is_some() && !remedy.is_empty() {
         remedy.push_str(&format!("; {}", ChangeState::Pending.description()));
     }
