@@ -19,7 +19,7 @@ use crate::mutex::lock;
 use crate::raft::{LogId, Vote};
 use crate::storage::activity::DiskActivity;
 use crate::storage::disk::{DataDir, blocking};
-use crate::storage::durable::{remove, write_file};
+use crate::storage::durable::{remove, sync_dir, write_file};
 use crate::storage::format::{DAMAGED_LOG, LOST_DATA};
 use crate::storage::log::LogReader;
 
@@ -183,7 +183,10 @@ impl DiskTrust {
         let mark = self.mark.clone();
         blocking(move || {
             remove(&mark.with_file_name(DAMAGED_LOG))?;
-            Ok(remove(&mark)?)
+            remove(&mark)?;
+
+            // A power cut must not bring the mark back. Two marked voters of three are no majority.
+            Ok(sync_dir(mark.parent().unwrap_or(Path::new(".")))?)
         })
         .await?;
         *lock(&self.loss) = None;
