@@ -10,6 +10,9 @@ use base64::engine::general_purpose::{STANDARD_NO_PAD, URL_SAFE_NO_PAD};
 /// Minimum length of a secret: shorter texts appear by chance.
 const NEEDLE_MIN: usize = 12;
 
+/// The largest uncompressed size of a pack that is searched.
+const PACK_MAX: usize = 1 << 20;
+
 /// Secrets to search for, each as plain text, percent-encoded, reversed, in hex, and in base64 at
 /// every alignment.
 #[derive(Default)]
@@ -43,7 +46,8 @@ impl Canary {
         }
     }
 
-    /// Returns every finding in the files under `dir`: the secret's name and the file.
+    /// Returns every finding in the files under `dir`, including their compressed records: the
+    /// secret's name and the file.
     ///
     /// # Panics
     /// If a file cannot be read, since the search would prove nothing.
@@ -59,7 +63,9 @@ impl Canary {
                     dirs.push(path);
                     continue;
                 }
-                let bytes = fs::read(&path).unwrap_or_else(|e| panic!("{}: {e}", path.display()));
+                let mut bytes =
+                    fs::read(&path).unwrap_or_else(|e| panic!("{}: {e}", path.display()));
+                bytes.extend(unpacked(&bytes));
                 let what = self.find(&by_start, &bytes);
                 found.extend(what.map(|what| format!("{what} in {}", path.display())));
             }
@@ -106,6 +112,27 @@ impl Canary {
         found.dedup();
         found.into_iter()
     }
+}
+
+/// The content of a replica's packs in a file of any format. Compression splits a secret that begins
+/// like an earlier text, so the file itself may not show it.
+///
+/// A pack is its length and an LZ4 block, whose content begins with the length of a short key. sled
+/// splits a long pack, so only its start is found there. A checkpoint has whole packs.
+fn unpacked(file: &[u8]) -> Vec<u8> {
+    let pack_at = |start: usize| {
+        let (length, block) = file[start..].split_first_chunk()?;
+        let length = u32::from_le_bytes(*length) as usize;
+        if !(NEEDLE_MIN..=PACK_MAX).contains(&length) {
+            return None;
+        }
+
+        // Other data follows the block, so this ends with an error after it has written the content.
+        let mut content = vec![0; length];
+        drop(lz4_flex::block::decompress_into(block, &mut content));
+        matches!(content[..4], [1..=255, 0, 0, 0]).then_some(content)
+    };
+    (0..file.len()).filter_map(pack_at).flatten().collect()
 }
 
 /// Encodes a secret as in the body of a token request.
@@ -177,6 +204,16 @@ mod tests {
             let form = format!("({form})");
             assert!(found.iter().any(|f| f.contains(&form)), "{form}: {found:?}");
         }
+    }
+
+    #[test]
+    fn a_secret_is_found_in_a_pack_that_splits_it() {
+        let content = format!("\x01\0\0\0k canary-7f3a?~other {SECRET} and more records");
+        let pack = lz4_flex::block::compress_prepend_size(content.as_bytes());
+        assert!(!String::from_utf8_lossy(&pack).contains(SECRET));
+
+        let file = [b"header", &pack[..], b"checksum"].concat();
+        assert!(found(&file).iter().any(|f| f.contains("(clear)")));
     }
 
     #[test]
