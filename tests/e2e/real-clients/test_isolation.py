@@ -154,7 +154,7 @@ def test_an_isolated_program_cannot_type_on_its_terminal(sandbox):
 
 def test_log_lines_wait_while_a_program_draws_the_screen(sandbox):
     screen = on_terminal(sandbox.agent_run("sh", "-c", "stty raw; curl -s http://inference.local/a; echo drawn"))
-    assert screen.index("drawn") < screen.index("WARN")
+    assert screen.index("drawn") < screen.index("evermint: warning:")
 
 
 @pytest.mark.parametrize("client", ["curl", "node-fetch", "java-client"])
