@@ -2,6 +2,7 @@
 //! one.
 
 use evermint_core::credential::{Credential, Verdict};
+use evermint_core::login_material::{ASK_FOR_REFRESH_TOKEN, ends_with_token};
 use evermint_core::material_expiry;
 use evermint_core::profile::Profile;
 use evermint_core::profile::catalog::{Catalog, CatalogEntry};
@@ -12,9 +13,6 @@ use evermint_core::state::State;
 use evermint_core::strategy::Strategy;
 use evermint_core::suggest;
 use evermint_core::suggestion::{GCLOUD_LOGIN, Suggestion, name_credential};
-
-/// The end of a login and that of its token are measured separately, so they can differ this much.
-const SAME_END_MS: u64 = 5_000;
 
 /// The command that gives a credential a new login. It asks for a refresh token from elsewhere if
 /// Evermint knows no page on which to log in. `None` if the strategy needs no login, or keeps it
@@ -85,18 +83,13 @@ fn has_login_page(
 
 /// An addition to the remedy for a login that ends with its token. Another login like it may not
 /// help, but only the encrypted material shows whether there is a refresh token.
-pub(crate) fn missing_refresh_token(
-    state: &State,
-    credential: &Credential,
-) -> Option<&'static str> {
+pub(crate) fn missing_refresh_token(state: &State, credential: &Credential) -> Option<String> {
     let token_end = state.date(credential.value.as_ref()?.expires_at?);
     let login_end =
         material_expiry::deadlines(credential.refresh.as_ref()?).remove(REFRESH_TOKEN)?;
 
-    (login_end.0.abs_diff(token_end.0) <= SAME_END_MS).then_some(
-        "; if each login ends with its first token, the issuer gives no refresh token, and may need \
-         --scope offline_access",
-    )
+    ends_with_token(login_end, token_end)
+        .then(|| format!("; this login ends with its token, and {ASK_FOR_REFRESH_TOKEN}"))
 }
 
 /// What a program without a token is told about a refresh that fails or is gone. The text of the

@@ -4,7 +4,9 @@ use std::process::ExitCode;
 
 use anyhow::Result;
 use evermint_core::change::ChangeState;
+use evermint_core::login_material::{ASK_FOR_REFRESH_TOKEN, ends_with_token};
 use evermint_core::strategy::Strategy;
+use evermint_core::time::CalendarMs;
 use evermint_process::duration::Time;
 use evermint_process::stdio::note;
 use evermint_proto::v1;
@@ -33,10 +35,13 @@ pub async fn show_minted(
     let name = provider.name.clone();
 
     let mut unminted = Vec::new();
+    let mut has_short_login = false;
     for status in minting {
         let Some(wait) = wait else { break };
         let (outcome, newest) = wait_for_mint(client, &status, written.position, wait).await?;
-        if outcome != MintOutcome::Minted {
+        if outcome == MintOutcome::Minted {
+            has_short_login |= login_ends_with_token(&newest);
+        } else {
             unminted.push((outcome, newest));
         }
 
@@ -57,17 +62,18 @@ pub async fn show_minted(
     };
     omit_announced_routes(&mut written, warnings);
     client.out.report(&done, &written)?;
+    if has_short_login && hints::is_short() {
+        note(&format!(
+            "warning: the login ends with this token; {ASK_FOR_REFRESH_TOKEN}"
+        ));
+    }
 
     let mut code = ExitCode::SUCCESS;
     for (outcome, status) in unminted {
         // New material that is stored, and that the issuer could not be asked about, has not been
         // refused.
-        let is_outage = matches!(
-            status.verdict(),
-            v1::Verdict::Retrying | v1::Verdict::Throttled
-        );
         code = match outcome {
-            MintOutcome::Failed if is_outage && status.issued_at_ms.is_some() => {
+            MintOutcome::Failed if is_outage(&status) && status.issued_at_ms.is_some() => {
                 MintOutcome::Due.code()
             }
             outcome => outcome.code(),
@@ -75,6 +81,19 @@ pub async fn show_minted(
         warn_of_missing_token(&name, outcome, &status, wait.unwrap_or_default());
     }
     Ok(code)
+}
+
+fn login_ends_with_token(status: &v1::RefreshStatus) -> bool {
+    let ends = status.login_expires_at_ms.zip(status.expires_at_ms);
+    ends.is_some_and(|(login, token)| ends_with_token(CalendarMs(login), CalendarMs(token)))
+}
+
+/// Whether the last mint has failed without a judgment of the secrets.
+fn is_outage(status: &v1::RefreshStatus) -> bool {
+    matches!(
+        status.verdict(),
+        v1::Verdict::Retrying | v1::Verdict::Throttled
+    )
 }
 
 /// Explains why a credential of provider `name` got no new token, and what to do about it.
@@ -120,10 +139,11 @@ fn warn_of_missing_token(name: &str, outcome: MintOutcome, status: &v1::RefreshS
         // The issuer has not refused anything, so the secret may well be right.
         let rotate = hint!("provider rotate {} --wait", name);
         note(&format!("try: {remedy}, or start one with {rotate}"));
+    } else if is_outage(status) {
+        note(&format!("try: {remedy}; the mint is retried"));
     } else {
         note(&format!(
-            "try: {remedy}; {} shows the next steps, and {} replaces a secret",
-            hint!("explain {}", name),
+            "try: {remedy}; {} replaces a secret",
             hint!("provider update {} --credential NAME=@FILE", name)
         ));
     }

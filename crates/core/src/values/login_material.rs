@@ -13,6 +13,18 @@ const ACCESS_TOKEN_PREFIX: &str = "access-token?";
 /// Marks an unfinished login. It is followed by the URL-encoded parameters of the token request.
 const CODE_PREFIX: &str = "authorization-code?";
 
+/// The end of a login and that of its token are measured separately, so they can differ this much.
+const SAME_END_MS: u64 = 5_000;
+
+/// The advice for a login without a refresh token. `--scope` replaces the earlier scopes.
+pub const ASK_FOR_REFRESH_TOKEN: &str =
+    "many issuers give a refresh token only if --scope has offline_access beside the other scopes";
+
+/// Whether a login ends together with its current token, as one without a refresh token does.
+pub fn ends_with_token(login_end: CalendarMs, token_end: CalendarMs) -> bool {
+    login_end.0.abs_diff(token_end.0) <= SAME_END_MS
+}
+
 /// What Evermint holds of a user's login.
 #[derive(Clone, Debug)]
 pub enum LoginMaterial {

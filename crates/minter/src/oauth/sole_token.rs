@@ -3,7 +3,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use evermint_core::login_material::{LoginAccessToken, LoginMaterial};
+use evermint_core::login_material::{ASK_FOR_REFRESH_TOKEN, LoginAccessToken, LoginMaterial};
 use evermint_core::mint::{Failure, FailureClass, Minted};
 use evermint_core::secret::Secret;
 use evermint_core::time::{CalendarMs, millis};
@@ -35,9 +35,7 @@ pub(crate) fn mint(access: LoginAccessToken, now: SystemTime) -> Result<Minted, 
             cause: "the access token of the login has expired, and the issuer \
                         gave no refresh token"
                 .to_owned(),
-            remedy: "log in again; many issuers give a refresh token with \
-                         --scope offline_access"
-                .to_owned(),
+            remedy: format!("log in again; {ASK_FOR_REFRESH_TOKEN}"),
             kind: Default::default(),
             retry_after_ms: None,
         });

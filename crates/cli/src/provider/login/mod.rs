@@ -26,7 +26,7 @@ use browser::Redirect;
 use discover::{Discovery, here};
 use draft::{Draft, setting};
 use evermint_core::credential::RefreshConfig;
-use evermint_core::login_material::LoginMaterial;
+use evermint_core::login_material::{ASK_FOR_REFRESH_TOKEN, LoginMaterial};
 use evermint_core::profile::Profile;
 use evermint_core::profile::login::ExpectedIssuer;
 use evermint_core::profile::refresh::RefreshRequest;
@@ -40,6 +40,7 @@ use evermint_proto::v1;
 use url::Url;
 
 use crate::common::context::ClientContext;
+use crate::common::hints;
 use crate::provider::calls;
 
 pub async fn login(args: LoginArgs, client: &ClientContext) -> Result<ExitCode> {
@@ -224,12 +225,14 @@ async fn log_in(
         Flow::Redirect => in_browser(args, draft, &plan, request, discovery).await?,
     };
 
+    // The short output has this warning after the result, for a browser's login too.
     if let LoginMaterial::AccessToken(token) = LoginMaterial::parse(&grant.material)
         && token.expires_at.is_some()
+        && !hints::is_short()
     {
-        note(
-            "warning: the issuer gave no refresh token, so this login ends with its access token; many issuers give one with --scope offline_access",
-        );
+        note(&format!(
+            "warning: the issuer gave no refresh token, so this login ends with its access token; {ASK_FOR_REFRESH_TOKEN}"
+        ));
     }
 
     draft.connect(&grant.connection, &plan.config)?;

@@ -3,11 +3,12 @@
 use std::fmt::Write as _;
 use std::net::TcpListener;
 
-use axum::Router;
-use axum::http::{HeaderMap, StatusCode};
+use axum::http::{HeaderMap, StatusCode, Uri};
+use axum::{Json, Router};
 use evermint_mocks::serve;
 use evermint_ports::free_port;
 use insta::assert_snapshot;
+use serde_json::json;
 
 use super::cloud_login::{CREATE, user_with_az};
 use super::personal::{FREE_PORTS, User};
@@ -248,6 +249,37 @@ fn a_run_gives_the_remedy_once_and_works_as_soon_as_the_user_has_followed_it() {
         0,
         " fresh ",
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_login_without_a_refresh_token_says_when_it_ends() {
+    let respond = async |uri: Uri| {
+        Json(match uri.path() {
+            "/device" => json!({
+                "device_code": "d",
+                "user_code": "CODE",
+                "verification_uri": "https://idp.example/device",
+                "expires_in": 60,
+                "interval": 1,
+            }),
+            _ => json!({"access_token": "made-up", "token_type": "Bearer", "expires_in": 3_600}),
+        })
+    };
+    let issuer = serve(Router::new().fallback(respond)).await;
+
+    let login = format!(
+        "evermint provider login crm --type generic-oauth2 --config client_id=app --scope read \
+         --config API_HOST=api.crm.example --token-url http://{issuer}/token \
+         --device --device-authorization-endpoint http://{issuer}/device"
+    );
+    let listen = format!("--api-listen 127.0.0.1:{} {FREE_PORTS}", free_port());
+    let user = User::new();
+    user.expect(
+        &format!("echo '{login}' > log-in; evermint up --issuers-allow-loopback {listen}"),
+        0,
+        "started",
+    );
+    assert_session("short_login", &user, &["sh log-in"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
