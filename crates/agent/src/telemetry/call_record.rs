@@ -237,7 +237,11 @@ impl CallRecord {
                 }),
                 ..text.into()
             };
-            running.recorder.findings.add(FindingKind::Api, finding);
+            let kind = match call.status {
+                408 | 429 | 500.. => FindingKind::TemporaryApi,
+                _ => FindingKind::Api,
+            };
+            running.recorder.findings.add(kind, finding);
         }
         if running.uses_tokens && response.status().is_success() {
             running.scanner = Some(UsageScanner::new(response.headers()));

@@ -49,6 +49,9 @@ pub(crate) enum FindingKind {
     Agent,
     /// An API has responded with another error.
     Api,
+    /// An API was overloaded or has failed by itself. Programs retry such calls, so it only counts if
+    /// the last call to that host has failed too.
+    TemporaryApi,
 }
 
 /// One line for the user.
@@ -172,9 +175,7 @@ impl Findings {
         let failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
         let mut lines: Vec<Finding> = failures
             .iter()
-            .filter(|(kind, _)| {
-                **kind != FindingKind::GitChallenge || !self.has_reached(Reach::Token)
-            })
+            .filter(|(kind, finding)| self.counts(**kind, finding))
             .map(|(_, finding)| finding.clone())
             .collect();
 
@@ -183,6 +184,19 @@ impl Findings {
         }
         lines.truncate(FINDINGS_MAX);
         lines
+    }
+
+    /// False for a failure that the program has got past.
+    fn counts(&self, kind: FindingKind, finding: &Finding) -> bool {
+        match (kind, &finding.api_failure) {
+            (FindingKind::GitChallenge, _) => !self.has_reached(Reach::Token),
+            (FindingKind::TemporaryApi, Some(failure)) => {
+                let hosts = self.hosts.lock().unwrap_or_else(PoisonError::into_inner);
+                let seen = hosts.get(&failure.host);
+                seen.is_none_or(|seen| seen.failure.is_some())
+            }
+            _ => true,
+        }
     }
 
     /// How far the program got, if no call has failed at a provider's host.
@@ -234,9 +248,9 @@ impl Findings {
     /// The causes of a failure that the agent can neither see nor rule out.
     pub(crate) fn possible_causes(&self, is_isolated: bool, has_git_token: bool) -> Vec<String> {
         let failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_unexplained = failures
-            .keys()
-            .all(|kind| *kind == FindingKind::GitChallenge);
+        let is_unexplained = !failures.iter().any(|(kind, finding)| {
+            *kind != FindingKind::GitChallenge && self.counts(*kind, finding)
+        });
 
         let mut causes = Vec::new();
         if is_unexplained && is_isolated {

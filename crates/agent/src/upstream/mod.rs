@@ -230,6 +230,10 @@ impl UpstreamClient {
                     cause += "; if the server or your network's proxy has a private CA, give the \
                               agent its certificate with --upstream-ca, together with any \
                               intermediate certificate that the server omits";
+                } else if cause.contains("InvalidContentType") {
+                    // This is how rustls describes a response in plain text.
+                    cause += "; the server at this port has no TLS, so check the port, or use \
+                              http:// in its URL";
                 }
                 Err(UpstreamFailure::Unreachable(cause))
             }

@@ -25,11 +25,10 @@ pub async fn report(
             }
             return client.out.say(&line);
         }
-        Ok(answer) => format!(
-            "failed: {}; {}",
-            describe_response(&answer),
-            advice(&answer, url)
-        ),
+        Ok(answer) => match advice(&answer, url) {
+            Some(advice) => format!("failed: {}; {advice}", describe_response(&answer)),
+            None => format!("failed: {}", describe_response(&answer)),
+        },
         Err(CheckError::Failed(cause)) => format!("failed: {cause}"),
         Err(CheckError::NotPossible(cause)) => format!("was not made: {cause}"),
     };
@@ -68,19 +67,57 @@ fn describe_response(answer: &CheckAnswer) -> String {
     }
 }
 
-fn advice(answer: &CheckAnswer, url: &str) -> &'static str {
-    match answer.status {
-        401 | 403 if !url.is_empty() => {
-            "check that the provider's account may use this model; a gateway may also need --header"
+/// The option that the answer concerns. For other errors, the API's own text says all that is known.
+fn advice(answer: &CheckAnswer, url: &str) -> Option<&'static str> {
+    let has_own_url = !url.is_empty();
+    let text = answer.text.to_lowercase();
+    let is_not_found = matches!(answer.status, 404 | 405);
+
+    Some(match answer.status {
+        500.. => "the route may be right: run the command again later",
+        _ if has_own_url && text.contains("header") => {
+            "--header adds a header to the route's calls"
         }
-        401 | 403 => {
-            "check that the provider's account may use this model, and its project id and region if it has any"
-        }
-        429 | 500.. => "the route may be right: run the command again later",
-        _ if !url.is_empty() => "check the model's name, --url and --protocol",
+        _ if !is_not_found => return None,
+        _ if has_own_url => "check the model's name, --url and --protocol",
         _ if answer.host.contains(".azure.") => {
             "check that the model's name is that of your deployment"
         }
         _ => "check the model's name, and the provider's region and project if it has any",
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failed_check_gets_advice_only_if_the_answer_points_to_an_option() {
+        let gateway = "https://llm.example/v1";
+        for (status, text, url, expected) in [
+            (403, "Country, region, or territory not supported", "", None),
+            (429, "You exceeded your current quota", "", None),
+            (400, "Your credit balance is too low", "", None),
+            (401, "Invalid key", gateway, None),
+            (
+                400,
+                "The x-team header is required",
+                gateway,
+                Some("--header"),
+            ),
+            (404, "", gateway, Some("--url")),
+            (404, "The model was not found", "", Some("model's name")),
+            (503, "", "", Some("again later")),
+        ] {
+            let answer = CheckAnswer {
+                host: "llm.example".to_owned(),
+                status,
+                text: text.to_owned(),
+            };
+            match (advice(&answer, url), expected) {
+                (Some(advice), Some(part)) => assert!(advice.contains(part), "{advice}"),
+                (advice, expected) => assert_eq!(advice, expected, "{status} {text}"),
+            }
+        }
     }
 }

@@ -150,6 +150,14 @@ async fn a_failed_run_ends_with_what_the_agent_has_seen() {
             "the API responded with status 404",
         ),
         (
+            format!("{CURL} {WITH_KEY} $API/200; {CURL} {WITH_KEY} $API/429"),
+            "the API responded with status 429",
+        ),
+        (
+            format!("{CURL} {WITH_KEY} $API/404; {CURL} {WITH_KEY} $API/200; exit 3"),
+            "the API responded with status 404",
+        ),
+        (
             format!(r#"{CURL} -H "x-key: $CRM_KEY" $API/200"#),
             "may not be sent in this part",
         ),
@@ -173,6 +181,7 @@ async fn a_failed_run_ends_with_what_the_agent_has_seen() {
     for script in [
         format!("{CURL} {WITH_KEY} $API/404; true"),
         format!("{CURL} {WITH_KEY} $API/200; exit 3"),
+        format!("{CURL} {WITH_KEY} $API/429; {CURL} {WITH_KEY} $API/200; exit 3"),
     ] {
         assert_eq!(
             last_lines(&crm.run(&["--provider=crm"], &script)),
@@ -478,6 +487,7 @@ async fn a_rejected_call_names_the_route_that_replaced_its_model() {
         ("m-2", 404, true),
         ("m-2", 429, false),
         ("m-1", 400, false),
+        ("m-1", 404, false),
     ] {
         let script = format!(
             r#"curl -sSf -H 'x-status: {status}' $OPENAI_BASE_URL/chat/completions -d '{{"model": "{model}"}}'"#
@@ -486,7 +496,23 @@ async fn a_rejected_call_names_the_route_that_replaced_its_model() {
         let line = last_lines(&ran)[0];
         let hint = "route inference.local replaced the program's model with m-1";
         assert_eq!(line.contains(hint), is_named, "{line}");
+        assert!(status != 404 || line.contains("inference.local"), "{line}");
     }
+    crm.env.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_route_with_https_to_a_server_without_tls_is_told_to_use_http() {
+    let crm = Crm::start().await;
+    let route = format!(
+        "inference set --provider=crm --model=m-1 --credential-key=CRM_KEY --url=https://{}/v1",
+        crm.host
+    );
+    let mut set = crm.env.command(&Vec::from_iter(route.split(' ')));
+    let checked = set.env_remove("EVERMINT_NO_CHECK").output().unwrap();
+
+    let said = String::from_utf8_lossy(&checked.stderr);
+    assert!(said.contains("use http:// in its URL"), "{said}");
     crm.env.stop().await;
 }
 

@@ -570,7 +570,7 @@ async fn the_check_makes_one_call_and_its_failure_is_a_warning() {
         ),
         (
             "wrong --model m",
-            "401: Incorrect API key provided: [2J[token];",
+            "401: Incorrect API key provided: [2J[token]\n",
             1,
         ),
         ("azure --model m", "two.openai.azure.com: cannot connect", 0),
