@@ -3,7 +3,7 @@
 //! The sandbox has its own network namespace, so only a process inside can open the ports at which
 //! the command expects the agent. That process is this program, in `enter`. It reads its
 //! `Instructions`, opens the listeners, and passes them out over a Unix socket. When the agent
-//! sends one byte as permission, it executes the command.
+//! sends one byte as permission, it executes the command. If that fails, it sends one byte back.
 //!
 //! The command's variables travel in the file of instructions, so that none of them affects the
 //! shell and bubblewrap, which run outside.
@@ -22,7 +22,7 @@ use std::process::{Command, Stdio};
 use rustix::io::{FdFlags, fcntl_setfd};
 use rustix::net::{
     RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer,
-    SendAncillaryMessage, SendFlags, recvmsg, sendmsg,
+    SendAncillaryMessage, SendFlags, recv, recvmsg, sendmsg,
 };
 use rustix::process::Pid;
 use serde::{Deserialize, Serialize};
@@ -163,23 +163,35 @@ pub fn enter(dir: &Path, addresses: &[SocketAddr], command: &[String], warn: War
     };
 
     // The command would inherit ignored signals, but handlers are reset to the default.
-    match Signals::listen().and_then(|_| prepare(dir, addresses, warn)) {
-        Ok(variables) => Error::Agent(evermint_agent::Error::Command {
-            command: program.clone(),
-            source: Command::new(program).args(arguments).envs(variables).exec(),
-        }),
-        Err(error) => failed(error),
-    }
+    let prepared = Signals::listen().and_then(|_| prepare(dir, addresses, warn));
+    let (variables, stream) = match prepared {
+        Ok(prepared) => prepared,
+        Err(error) => return failed(error),
+    };
+
+    // A successful `exec` closes the stream, so the command never has it.
+    let source = Command::new(program).args(arguments).envs(variables).exec();
+    send_socket(&stream, None).ok();
+    Error::Agent(evermint_agent::Error::Command {
+        command: program.clone(),
+        source,
+    })
+}
+
+/// Whether [`enter`] has reported on `stream` that it could not execute the command. Call it after the
+/// first process has ended.
+pub(crate) fn has_failed_to_start(stream: &UnixStream) -> bool {
+    recv(stream, &mut [0], RecvFlags::DONTWAIT).is_ok_and(|(received, _)| received > 0)
 }
 
 /// Carries out the instructions, drops all capabilities, hands over the listeners, and waits for
-/// permission to start. Returns the command's variables. Mounts and capabilities belong to a
-/// thread, so the same thread has to execute the command.
+/// permission to start. Returns the command's variables, and the stream to the agent. Mounts and
+/// capabilities belong to a thread, so the same thread has to execute the command.
 fn prepare(
     dir: &Path,
     addresses: &[SocketAddr],
     warn: Warn,
-) -> io::Result<BTreeMap<String, String>> {
+) -> io::Result<(BTreeMap<String, String>, BlockingStream)> {
     let instructions: Instructions = serde_json::from_slice(&fs::read(dir.join(INSTRUCTIONS))?)?;
 
     if let Err(error) = kernel::redirect(&instructions.redirects) {
@@ -216,10 +228,10 @@ fn prepare(
         Command::new("/bin/sh")
             .args(["-c", r#"exec 3<&0; "$@" <&3 &"#, "sh"])
             .args(&instructions.connector)
-            .stdin(OwnedFd::from(stream))
+            .stdin(OwnedFd::from(stream.try_clone()?))
             .stdout(Stdio::null())
             .process_group(0)
             .status()?;
     }
-    Ok(instructions.variables)
+    Ok((instructions.variables, stream))
 }

@@ -95,6 +95,8 @@ pub struct Isolation {
 pub struct Finished {
     /// Its exit status, or 128 plus the number of the signal that ended it.
     pub status: i32,
+    /// False if it could not be executed. The sandbox has then printed the cause.
+    pub has_started: bool,
     /// The branches in the user's repository with the commits from its clone.
     pub branches: Vec<String>,
     /// Tells the user where the clone is, and how to continue in it or delete it.
@@ -201,10 +203,15 @@ impl Isolation {
         }
 
         let status = supervise_guarded(child, program, signals, &guard).await;
+        // A relay holds the lock only while a command that has started gets a connection.
+        let has_failed = connector
+            .try_lock()
+            .is_ok_and(|stream| handover::has_failed_to_start(&stream));
         standby.finish(guard, warn);
         let branches = clone.map_or_else(Vec::new, |clone| clone.fetch_back(warn));
         Ok(Finished {
             status,
+            has_started: !has_failed,
             branches,
             clone_directions,
         })

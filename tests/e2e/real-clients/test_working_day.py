@@ -228,6 +228,22 @@ def test_blocked_hosts_are_listed_with_the_option_that_allows_them(laptop):
     assert "--allow-local mcp.example.com:443\n" in output
 
 
+def test_only_a_program_that_has_started_is_said_to_have_made_no_call(laptop):
+    laptop.run("evermint provider create unused --type openai --credential OPENAI_API_KEY=made-up")
+    for options in "", "--publish 3000":
+        run = f"evermint agent run --isolate --provider unused {options} --"
+        assert "no call reached the agent" in laptop.attempt(f"{run} false").stderr
+
+        missing = laptop.attempt(f"{run} ./missing")
+        assert missing.returncode == 1
+        assert "cannot run" in missing.stderr
+        assert "no call reached the agent" not in missing.stderr
+
+
+def test_a_program_inherits_no_socket(laptop):
+    assert "socket" not in laptop.run(isolated("ls -l /proc/self/fd", "--publish 3000"))
+
+
 def test_ssh_remotes_use_the_installation_of_their_owner(laptop):
     world.repositories = laptop.directory.parent
     create = PROVIDERS["github"].replace("server.key", "$HOME/app.pem")

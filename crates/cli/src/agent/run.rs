@@ -386,6 +386,7 @@ impl AgentRunArgs {
             Box::pin(diagnosis.log_unused_base_urls()).await;
         }
 
+        let mut has_started = true;
         let status = match self.isolation.plan(client, &self.args) {
             Some(isolated) => isolated
                 .run(
@@ -396,6 +397,7 @@ impl AgentRunArgs {
                     isolation::warn,
                 )
                 .await
+                .inspect(|finished| has_started = finished.has_started)
                 .map(isolation::report)
                 .map_err(isolation::with_advice),
             None => {
@@ -418,6 +420,10 @@ impl AgentRunArgs {
             }
         }
         let ending = match status {
+            Ok(status) if !has_started => Ok(Ending {
+                status,
+                findings: Vec::new(),
+            }),
             Ok(status) => Ok(Ending {
                 status,
                 findings: Box::pin(self.findings(&agent, sandbox, client, status)).await,

@@ -377,6 +377,7 @@ fn a_failed_run_names_what_a_provider_lacks() {
             r"printf '#!/bin/sh\r\n' > dos; evermint agent run --provider lab -- ./dos",
             "chmod +x dos; evermint agent run --provider lab -- ./dos",
             "evermint agent run --provider lab -- ./missing",
+            "evermint agent run --provider lab -- 'sh -c true'",
             &format!("evermint agent run --provider lab -- {call}"),
             &format!("GITLAB_HOST=https://localhost evermint agent run --provider lab -- {call}"),
         ],
