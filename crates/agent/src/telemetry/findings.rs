@@ -209,7 +209,7 @@ impl Findings {
         } else if tracing::enabled!(target: DECISIONS, tracing::Level::DEBUG) {
             "no call reached the agent"
         } else if is_isolated {
-            "no call reached the agent (-v lists possible causes, such as a file that needs --read)"
+            "no call reached the agent (-v lists possible causes, such as a missing --read, --env or --allow-local)"
         } else {
             "no call reached the agent (-v lists possible causes)"
         };
@@ -258,6 +258,12 @@ impl Findings {
                 "with --isolate, the program needs --read PATH or --write PATH for files outside the \
                  project, --env NAME for your variables, and --allow-local localhost:PORT for a \
                  service on this machine",
+            );
+        }
+        if is_unexplained && !self.has_reached(Reach::Call) {
+            causes.push(
+                "the program fails before its first call, for example because it checks the form of \
+                 a key, and has only a placeholder",
             );
         }
         if is_unexplained && !self.has_reached(Reach::Token) {

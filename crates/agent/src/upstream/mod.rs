@@ -234,6 +234,9 @@ impl UpstreamClient {
                     // This is how rustls describes a response in plain text.
                     cause += "; the server at this port has no TLS, so check the port, or use \
                               http:// in its URL";
+                } else if cause.contains("proxy authorization required") {
+                    cause += "; give the agent the proxy's user and password with \
+                              --proxy-credentials-file, or as USER:PASSWORD@ in HTTPS_PROXY";
                 }
                 Err(UpstreamFailure::Unreachable(cause))
             }

@@ -26,7 +26,10 @@ pub async fn report(
             return client.out.say(&line);
         }
         Ok(answer) => match advice(&answer, url) {
-            Some(advice) => format!("failed: {}; {advice}", describe_response(&answer)),
+            Some(advice) => {
+                let response = describe_response(&answer);
+                format!("failed: {}; {advice}", response.trim_end_matches('.'))
+            }
             None => format!("failed: {}", describe_response(&answer)),
         },
         Err(CheckError::Failed(cause)) => format!("failed: {cause}"),
@@ -78,12 +81,12 @@ fn advice(answer: &CheckAnswer, url: &str) -> Option<&'static str> {
         _ if has_own_url && text.contains("header") => {
             "--header adds a header to the route's calls"
         }
-        _ if !is_not_found => return None,
-        _ if has_own_url => "check the model's name, --url and --protocol",
-        _ if answer.host.contains(".azure.") => {
+        _ if is_not_found && text.contains("deployment") => {
             "check that the model's name is that of your deployment"
         }
-        _ => "check the model's name, and the provider's region and project if it has any",
+        // A server that speaks of the model has understood the path.
+        _ if is_not_found && has_own_url && !text.contains("model") => "check --url and --protocol",
+        _ => return None,
     })
 }
 
@@ -106,7 +109,14 @@ mod tests {
                 Some("--header"),
             ),
             (404, "", gateway, Some("--url")),
-            (404, "The model was not found", "", Some("model's name")),
+            (404, "No such model; try pulling it first", gateway, None),
+            (404, "Your organization must be verified", "", None),
+            (
+                404,
+                "The deployment does not exist",
+                "",
+                Some("model's name"),
+            ),
             (503, "", "", Some("again later")),
         ] {
             let answer = CheckAnswer {

@@ -58,10 +58,10 @@ fn remedy(url: &str, status: &Status) -> Option<String> {
             }
             None => "check the name and the --workspace".to_owned(),
         },
-        (Code::AlreadyExists, _) if status.message().starts_with("provider ") => &format!(
-            "choose another name, or change it with {}",
-            hint!("provider update NAME")
-        ),
+        // A connector is stored as a provider, and has these two commands too.
+        (Code::AlreadyExists, _) if status.message().starts_with("provider ") => {
+            "choose another name, or use update instead of create to change it"
+        }
         (Code::AlreadyExists, _) => "choose another name, or change or delete the existing object",
         (_, Some(Reason::VersionMismatch)) => {
             "read it again, then repeat the change with its current version"
