@@ -288,7 +288,7 @@ async fn send(
         };
         let sending = send_to_route(&mut exchange, route, request, known, content.streamed());
         if let Some(response) = sending.await? {
-            if let Some(hint) = effect_of_route(route, call, response.status()) {
+            if let Some(hint) = replaced_model(route, call, response.status()) {
                 exchange.record().suspect(hint);
             }
             return Ok(response);
@@ -296,15 +296,15 @@ async fn send(
     }
 }
 
-/// Says what the route has done to the call, if that may be why the API responded with `status`. The
-/// API's error then names a model, a parameter or a path that makes no sense to the program's author.
-fn effect_of_route(route: Route<'_>, call: &RoutedCall<'_>, status: StatusCode) -> Option<String> {
+/// Says that the route has replaced the model, if that may be why the API responded with `status`.
+/// The API's error names a model or a parameter that makes no sense to the program's author.
+fn replaced_model(route: Route<'_>, call: &RoutedCall<'_>, status: StatusCode) -> Option<String> {
     let may_depend_on_model = matches!(status.as_u16(), 400 | 403 | 404 | 413 | 422);
-    let differs = |model: &str| published(model).1 != published(route.model()).1;
-    let is_replaced = call.has_model_of(route) && call.model.as_deref().is_some_and(differs);
-    if !(may_depend_on_model && is_replaced) {
-        let is_not_found = status == StatusCode::NOT_FOUND;
-        return is_not_found.then(|| format!("route {} sent it there", route.name()));
+    if !may_depend_on_model
+        || !call.has_model_of(route)
+        || published(call.model.as_deref()?).1 == published(route.model()).1
+    {
+        return None;
     }
 
     Some(format!(

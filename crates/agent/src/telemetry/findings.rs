@@ -209,7 +209,7 @@ impl Findings {
         } else if tracing::enabled!(target: DECISIONS, tracing::Level::DEBUG) {
             "no call reached the agent"
         } else if is_isolated {
-            "no call reached the agent (-v lists possible causes, such as a missing --read, --env or --allow-local)"
+            "no call reached the agent (-v lists possible causes, and options of --isolate such as --read)"
         } else {
             "no call reached the agent (-v lists possible causes)"
         };
@@ -256,8 +256,8 @@ impl Findings {
         if is_unexplained && is_isolated {
             causes.push(
                 "with --isolate, the program needs --read PATH or --write PATH for files outside the \
-                 project, --env NAME for your variables, and --allow-local localhost:PORT for a \
-                 service on this machine",
+                 project, --env NAME for your variables, --allow-local localhost:PORT for a service \
+                 on this machine, and --publish PORT for a server of its own",
             );
         }
         if is_unexplained && !self.has_reached(Reach::Call) {

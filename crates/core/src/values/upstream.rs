@@ -152,7 +152,8 @@ impl FromStr for UpstreamUrl {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        const FORM: &str = "must be an https URL, such as https://gateway.example.com/openai/v1";
+        const FORM: &str = "must be an https URL, such as https://gateway.example.com/openai/v1, \
+                            or a local one, such as http://localhost:11434/v1";
 
         if text.len() > TEXT_MAX {
             return Err("is longer than 2048 bytes");

@@ -496,14 +496,17 @@ async fn a_rejected_call_names_the_route_that_replaced_its_model() {
         let line = last_lines(&ran)[0];
         let hint = "route inference.local replaced the program's model with m-1";
         assert_eq!(line.contains(hint), is_named, "{line}");
-        assert!(status != 404 || line.contains("inference.local"), "{line}");
     }
     crm.env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_route_with_https_to_a_server_without_tls_is_told_to_use_http() {
+async fn the_url_of_a_local_server_without_tls_is_corrected_to_http() {
     let crm = Crm::start().await;
+    let without_scheme = "inference set --provider=crm --model=m-1 --url=localhost:11434";
+    let refused = crm.env.cli().run(without_scheme).err;
+    assert!(refused.contains("http://localhost"), "{refused}");
+
     let route = format!(
         "inference set --provider=crm --model=m-1 --credential-key=CRM_KEY --url=https://{}/v1",
         crm.host

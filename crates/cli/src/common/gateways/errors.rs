@@ -104,7 +104,7 @@ fn remedy(url: &str, status: &Status) -> Option<String> {
             "check the state before you retry"
         }
         // The message says what is wrong with each field.
-        (Code::InvalidArgument, _) if hints::is_short() && !concerns_inputs(status) => return None,
+        (Code::InvalidArgument, _) if hints::is_short() => return None,
         (Code::InvalidArgument, _) if !hints::takes_provider_inputs() => {
             "correct the named fields; see --help for options"
         }
@@ -146,16 +146,6 @@ fn list_command(message: &str) -> Option<Suggestion> {
         "profile" => hint!("provider profile list"),
         _ => return None,
     })
-}
-
-/// Whether a wrong field is a setting or a secret, which the provider's type defines.
-fn concerns_inputs(status: &Status) -> bool {
-    let is_input = |field: &str| {
-        ["config", "credential", "material"]
-            .iter()
-            .any(|part| field.contains(part))
-    };
-    hints::takes_provider_inputs() && field_errors(status).iter().any(|e| is_input(&e.field))
 }
 
 pub(super) fn connection_failure(error: tonic::transport::Error) -> Status {
