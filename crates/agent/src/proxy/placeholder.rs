@@ -370,7 +370,12 @@ pub(super) fn refusal(snapshot: &Snapshot, error: ResolveError) -> ErrorResponse
                 return ErrorResponse::login_required(login);
             }
             unusable = credential.token().usable().err();
-            unusable.as_ref().map(ToString::to_string)
+            Some(match &unusable {
+                Some(cause) => cause.to_string(),
+                None => "its credential is usable, so the program may have kept this placeholder \
+                         from an earlier run"
+                    .to_owned(),
+            })
         }
         Some(credential) => Some(hints::endpoints(credential)),
         None if is_unresolved => None,

@@ -63,7 +63,8 @@ impl<'a> Diagnosis<'a> {
                 tracing::debug!(
                     target: DECISIONS,
                     "possible cause: provider {name} has no route, which a program for OpenAI's or \
-                     Anthropic's API needs; add one with {set}"
+                     Anthropic's API needs; add one with {set}, and with --url and --protocol if the \
+                     vendor serves that API at a separate address"
                 );
             }
         }

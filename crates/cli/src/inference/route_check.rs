@@ -77,7 +77,7 @@ fn advice(answer: &CheckAnswer, url: &str) -> Option<&'static str> {
     let is_not_found = matches!(answer.status, 404 | 405);
 
     Some(match answer.status {
-        500.. => "the route may be right: run the command again later",
+        502..=504 | 529 => "the route may be right: run the command again later",
         _ if has_own_url && text.contains("header") => {
             "--header adds a header to the route's calls"
         }
@@ -117,6 +117,7 @@ mod tests {
                 "",
                 Some("model's name"),
             ),
+            (500, "The model needs more memory", gateway, None),
             (503, "", "", Some("again later")),
         ] {
             let answer = CheckAnswer {

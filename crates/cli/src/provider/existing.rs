@@ -20,8 +20,6 @@ use crate::common::context::ClientContext;
 use crate::common::hints::{hint, note_detail};
 use crate::common::prompt::is_interactive;
 
-const GIVE_VALUES: &str = "give the values with --credential KEY=@FILE, KEY=- or KEY=env:NAME";
-
 /// What a provider gets from this machine.
 #[derive(Default)]
 pub(super) struct Existing {
@@ -168,10 +166,14 @@ impl Search<'_> {
                     source.program()
                 ),
                 format!(
-                    "on another cluster, use --identity as described in docs/guides/keyless.md, or {GIVE_VALUES}"
+                    "on another cluster, use --identity as described in docs/guides/keyless.md, or {}",
+                    give_values(self.profile)
                 ),
             )),
-            (None, _) => Err(advised(nothing_found(self.profile, found), GIVE_VALUES)),
+            (None, _) => Err(advised(
+                nothing_found(self.profile, found),
+                give_values(self.profile),
+            )),
         }
     }
 
@@ -426,6 +428,16 @@ fn google_login_file(found: &Discovered) -> Option<Value> {
         return None;
     }
     serde_json::from_str(grant.secret.values().next()?).ok()
+}
+
+/// The remedy if nothing was found. It has the variable of a type that takes one static key.
+fn give_values(profile: &Profile) -> String {
+    let variable = match profile.credentials.as_slice() {
+        [only] if only.refresh.is_empty() => only.env_vars.first().map(ToString::to_string),
+        _ => None,
+    };
+    let name = variable.as_deref().unwrap_or("NAME");
+    format!("replace --from-existing with --credential {name}=@FILE")
 }
 
 fn nothing_found(profile: &Profile, found: &Discovered) -> String {

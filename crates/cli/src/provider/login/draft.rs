@@ -98,9 +98,8 @@ impl Draft {
                      credentials"
                 ),
                 format!(
-                    "{} shows the types with the strategy {strategy}; a connector also takes a type \
-                     whose only credential is one static API key",
-                    hint!("provider profile list")
+                    "{} lists the secrets that they take instead",
+                    hint!("provider profile show {}", id)
                 ),
             )
         })?;

@@ -65,6 +65,8 @@ fn keys_routes_and_sandboxes() {
             "evermint provider list",
             "evermint provider rotate claude --wait",
             "evermint provider login claude",
+            "evermint provider login new --type anthropic",
+            "evermint provider create new --type openrouter --from-existing",
             "evermint explain claude",
             "evermint inference set --provider claude --model claude-sonnet-5-5 --no-check",
             "evermint inference list",
