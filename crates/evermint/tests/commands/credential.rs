@@ -13,6 +13,7 @@ use axum::extract::{Path as Captured, Query, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -305,8 +306,7 @@ async fn a_file_follows_the_token_until_it_is_told_to_stop() {
     second.serve(StatusCode::OK, minted(9, "t-9"));
     until("the third token", || has("t-7\nt-8\nt-9\n")).await;
 
-    let stop = Command::new("kill").arg(child.id().to_string()).status();
-    assert!(stop.unwrap().success());
+    kill_process(Pid::from_child(&child), Signal::TERM).unwrap();
     let mut ended = None;
     until("the end", || {
         ended = child.try_wait().unwrap();
