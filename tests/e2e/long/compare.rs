@@ -1,4 +1,4 @@
-//! Random scripts have the same results as with the last three releases.
+//! Random scripts have the same results as with the last four releases.
 
 use std::process::Command;
 
@@ -14,11 +14,16 @@ fn compare_with(commit: &str) {
 }
 
 #[test]
+fn scripts_differ_from_release_0_1_10_only_as_intended() {
+    compare_with("2320151");
+}
+
+/// Users may skip a release.
+#[test]
 fn scripts_differ_from_release_0_1_9_only_as_intended() {
     compare_with("7a731ce");
 }
 
-/// Users may skip a release.
 #[test]
 fn scripts_differ_from_release_0_1_8_only_as_intended() {
     compare_with("f2b79f8");
