@@ -101,12 +101,7 @@ impl Tx<'_> {
     /// Deletes the sandboxes whose lifetime is certainly over, which excludes time that only a jump
     /// of the clock claims. Suspends the other expired ones.
     pub(super) fn expire_sandboxes(&mut self) -> Outcome {
-        let expired = self.state.sandboxes.values().filter(|sandbox| {
-            let deletable_from = self.state.deletable_from(sandbox);
-            deletable_from.is_some_and(|from| from <= self.stamp.at)
-        });
-        let expired: Vec<_> = expired.map(|s| s.id).take(EXPIRIES_MAX).collect();
-
+        let expired = self.state.deletable_sandboxes(self.stamp.at, EXPIRIES_MAX);
         for id in &expired {
             self.end_sandbox(*id, "expire-sandbox");
         }
@@ -117,16 +112,11 @@ impl Tx<'_> {
     /// Removes a sandbox and releases its derived credentials. `command` is the name for the audit
     /// trail. Returns whether the sandbox existed.
     fn end_sandbox(&mut self, id: SandboxId, command: &str) -> bool {
-        let Some(sandbox) = self.state.sandboxes.remove(&id) else {
+        let Some(sandbox) = self.state.remove_sandbox(id) else {
             return false;
         };
         self.touched.insert(Key::Sandbox(id));
-        let (workspace, name) = (sandbox.workspace.clone(), sandbox.name.clone());
         self.audit_sandbox(command, &sandbox);
-        self.state.sandbox_names.remove(&(workspace, name));
-        if let Some(user) = &sandbox.user {
-            self.state.sandboxes_by_user.remove(&(user.clone(), id));
-        }
 
         for (provider, attachment) in &sandbox.attachments {
             self.release_attachment(*provider, attachment, sandbox.token_epoch);

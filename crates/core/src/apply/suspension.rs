@@ -3,8 +3,6 @@
 //! A suspended sandbox keeps its attachments, so that a correction of the clock can resume it. The
 //! derived credentials that only suspended sandboxes have count as unused, and are not minted.
 
-use std::collections::BTreeSet;
-
 use super::Tx;
 use crate::derived;
 use crate::provider::Sandbox;
@@ -18,9 +16,7 @@ impl Tx<'_> {
             return false;
         }
 
-        let sandboxes = self.state.sandboxes.values();
-        let outdated = sandboxes.filter(|s| s.is_suspended != s.is_expired(self.stamp.at));
-        let outdated = Vec::from_iter(outdated.cloned());
+        let outdated = self.state.outdated_suspensions(self.stamp.at);
         if outdated.is_empty() {
             return false;
         }
@@ -38,12 +34,8 @@ impl Tx<'_> {
     /// Marks each derived credential of `sandboxes` as unused if, and only if, nobody needs its
     /// token.
     pub(super) fn update_unused<'s>(&mut self, sandboxes: impl IntoIterator<Item = &'s Sandbox>) {
-        // After a long stop, most sandboxes have expired. One scan serves all of them.
-        let running = self.state.sandboxes.values().filter(|s| !s.is_suspended);
-        let needed: BTreeSet<_> = running.flat_map(|s| derived::attached_to(s)).collect();
-
         for id in sandboxes.into_iter().flat_map(derived::attached_to) {
-            let is_unused = !needed.contains(&id) && !derived::has_client(self.state, &id);
+            let is_unused = !derived::is_needed(self.state, &id);
             if let Ok(child) = self.credential(&id)
                 && child.is_unused() != is_unused
             {

@@ -232,7 +232,7 @@ pub(crate) fn following<K>(after: Option<K>) -> (std::ops::Bound<K>, std::ops::B
 }
 
 /// Replaces `old` by `new`. Equal ones are skipped, because each write copies a part of the set.
-fn replace<K: Ord + Clone>(set: &mut OrdSet<K>, old: Option<K>, new: Option<K>) {
+pub(crate) fn replace<K: Ord + Clone>(set: &mut OrdSet<K>, old: Option<K>, new: Option<K>) {
     if old == new {
         return;
     }

@@ -42,6 +42,7 @@ use crate::profile::{CustomProfile, Scope};
 use crate::provider::{Provider, Route, Sandbox};
 use crate::record::{BadRecord, Key};
 use crate::revocation::{Revocation, RevocationId};
+use crate::sandbox_index::SandboxIndex;
 use crate::secret::{DataKeyId, WrappedKey};
 use crate::settings::Settings;
 use crate::signing::SigningKey;
@@ -106,6 +107,7 @@ pub struct State {
     pub(crate) provider_names: OrdMap<(Workspace, Name), ProviderId>,
     pub(crate) named_provider_ids: OrdSet<ProviderId>,
     pub(crate) index: CredentialIndex,
+    pub(crate) sandbox_index: SandboxIndex,
     pub(crate) sandboxes_by_user: OrdSet<(UserId, SandboxId)>,
     pub(crate) connections: OrdMap<(ProviderId, UserId), ProviderId>,
     pub(crate) sandbox_names: OrdMap<(Workspace, Name), SandboxId>,
@@ -415,6 +417,10 @@ impl State {
     /// Stores a provider, and indexes it: a connection by its connector and user, and any other
     /// provider by its name.
     pub(crate) fn put_provider(&mut self, id: ProviderId, provider: Provider) {
+        self.share_provider(id, Arc::new(provider));
+    }
+
+    fn share_provider(&mut self, id: ProviderId, provider: Arc<Provider>) {
         // Inserting copies part of a shared index even if the entry is unchanged, so both branches
         // look it up first.
         let name = (provider.workspace.clone(), provider.name.clone());
@@ -429,7 +435,7 @@ impl State {
             self.named_provider_ids.insert(id);
         }
 
-        put(&mut self.providers, id, provider);
+        self.providers.insert(id, provider);
     }
 
     /// Removes the name under which a provider is currently stored, unless another provider has
@@ -446,12 +452,31 @@ impl State {
     }
 
     pub(crate) fn put_sandbox(&mut self, id: SandboxId, sandbox: Sandbox) {
+        self.share_sandbox(id, Arc::new(sandbox));
+    }
+
+    fn share_sandbox(&mut self, id: SandboxId, sandbox: Arc<Sandbox>) {
         let name = (sandbox.workspace.clone(), sandbox.name.clone());
         self.sandbox_names.insert(name, id);
         if let Some(user) = &sandbox.user {
             self.sandboxes_by_user.insert((user.clone(), id));
         }
-        put(&mut self.sandboxes, id, sandbox);
+
+        let previous = self.sandboxes.insert(id, Arc::clone(&sandbox));
+        self.sandbox_index
+            .update(previous.as_deref(), Some(&sandbox));
+    }
+
+    pub(crate) fn remove_sandbox(&mut self, id: SandboxId) -> Option<Arc<Sandbox>> {
+        let sandbox = self.sandboxes.remove(&id)?;
+
+        let name = (sandbox.workspace.clone(), sandbox.name.clone());
+        self.sandbox_names.remove(&name);
+        if let Some(user) = &sandbox.user {
+            self.sandboxes_by_user.remove(&(user.clone(), id));
+        }
+        self.sandbox_index.update(Some(&sandbox), None);
+        Some(sandbox)
     }
 
     pub(crate) fn put_audit(&mut self, record: AuditRecord) {
@@ -601,6 +626,28 @@ impl State {
                     .set_retired((*until, id.clone()), Some(read(key, bytes)?));
             }
             Key::Login(id) => put(&mut self.logins, *id, read(key, bytes)?),
+        }
+        Ok(())
+    }
+
+    /// Like [`load`](Self::load), but shares the memory of a provider, credential or sandbox with
+    /// `other` if that has the same record. Nearly all of a large state is of these kinds.
+    ///
+    /// # Errors
+    /// [`BadRecord`] if the record cannot be decoded or has another format.
+    pub fn load_sharing(&mut self, key: &Key, bytes: &[u8], other: &Self) -> Result<(), BadRecord> {
+        let is_same = || other.record(key).is_some_and(|record| record == bytes);
+        match key {
+            Key::Provider(id) if is_same() => {
+                self.share_provider(*id, Arc::clone(&other.providers[id]));
+            }
+            Key::Credential(id) if is_same() => {
+                self.set_credential(id, Some(Arc::clone(&other.credentials[id])));
+            }
+            Key::Sandbox(id) if is_same() => {
+                self.share_sandbox(*id, Arc::clone(&other.sandboxes[id]));
+            }
+            _ => return self.load(key, bytes),
         }
         Ok(())
     }

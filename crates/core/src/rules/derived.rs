@@ -11,10 +11,11 @@
 
 use std::sync::Arc;
 
-use crate::attachment::{Attachment, NarrowBy, Narrowed, NarrowedGrant, Narrowing, SCOPE};
+use crate::attachment::{NarrowBy, Narrowed, NarrowedGrant, Narrowing, SCOPE};
 use crate::credential::{Credential, Phase, Refresh, RefreshConfig, Verdict};
 use crate::id::{CredentialId, CredentialKey, Position, ProviderId};
 use crate::provider::{Provider, Sandbox};
+use crate::sandbox_index::Activity;
 use crate::state::State;
 use crate::strategy::Strategy;
 use crate::time::UnixMs;
@@ -214,25 +215,17 @@ pub(crate) fn attached_to(sandbox: &Sandbox) -> impl Iterator<Item = CredentialI
         })
 }
 
-/// Whether a sandbox or a client refers to the derived credential. Scans all sandboxes and clients.
+/// Whether a sandbox or a client refers to the derived credential. Scans all clients.
 pub fn is_used(state: &State, id: &CredentialId) -> bool {
-    sandboxes_of(state, id).next().is_some() || has_client(state, id)
+    has_suspended_sandbox(state, id) || is_needed(state, id)
 }
 
 /// Like [`is_used`], but ignores suspended sandboxes.
 pub(crate) fn is_needed(state: &State, id: &CredentialId) -> bool {
-    sandboxes_of(state, id).any(|sandbox| !sandbox.is_suspended) || has_client(state, id)
+    state.sandbox_index.has_narrowed(id, Activity::Running)
+        || state.clients.values().any(|client| client.may_read(id))
 }
 
-pub(crate) fn has_client(state: &State, id: &CredentialId) -> bool {
-    state.clients.values().any(|client| client.may_read(id))
-}
-
-fn sandboxes_of<'a>(
-    state: &'a State,
-    id: &'a CredentialId,
-) -> impl Iterator<Item = &'a Arc<Sandbox>> {
-    let refers_to_id = |a: &Attachment| a.narrowed.as_ref().is_some_and(|n| n.key == id.key);
-    let sandboxes = state.sandboxes.values();
-    sandboxes.filter(move |s| s.attachments.get(&id.provider).is_some_and(refers_to_id))
+pub(crate) fn has_suspended_sandbox(state: &State, id: &CredentialId) -> bool {
+    state.sandbox_index.has_narrowed(id, Activity::Suspended)
 }

@@ -30,6 +30,7 @@ mod pushed;
 mod refusals;
 mod restart;
 mod revocation;
+mod sandbox_index;
 mod secrets;
 mod support;
 mod webhooks;

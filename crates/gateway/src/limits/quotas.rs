@@ -79,11 +79,7 @@ pub(crate) fn check(bounds: &Bounds, state: &State, command: &Command) -> Result
         }
         Command::CreateSandbox(c) => {
             let all = &state.sandboxes;
-            let count = || {
-                all.values()
-                    .filter(|s| s.workspace == c.workspace && !s.is_suspended)
-                    .count()
-            };
+            let count = || state.running_sandbox_count(&c.workspace);
             check_quota("sandboxes", 1, bounds.sandboxes, all.len(), count)
         }
         Command::ImportProfiles(c) => {
@@ -104,10 +100,7 @@ pub(crate) fn free(
     workspace: &Workspace,
 ) -> [(&'static str, usize); 4] {
     let routes = state.routes.keys().filter(|(w, _)| w == workspace);
-    let sandboxes = state
-        .sandboxes
-        .values()
-        .filter(|s| s.workspace == *workspace && !s.is_suspended);
+    let sandboxes = state.running_sandbox_count(workspace);
     let clients = state.clients.values().filter(|c| c.workspace == *workspace);
     [
         (
@@ -116,7 +109,7 @@ pub(crate) fn free(
             providers_in(state, workspace).count(),
         ),
         ("route", bounds.routes, routes.count()),
-        ("sandbox", bounds.sandboxes, sandboxes.count()),
+        ("sandbox", bounds.sandboxes, sandboxes),
         ("client", limit::CLIENTS, clients.count()),
     ]
     .map(|(kind, max, count)| (kind, max.saturating_sub(count)))

@@ -110,23 +110,13 @@ impl Operations {
     ) -> Result<List<T>, Error> {
         let target = workspace.map_or(RoleTarget::Everywhere, RoleTarget::from);
         call.require(Role::Reader, target)?;
-        Ok(self.page_of(page, |object: &T| {
-            workspace.is_none_or(|w| w == object.workspace()) && wanted(object)
-        }))
-    }
 
-    /// One page of the `wanted` objects of all workspaces, for a caller that is already authorized.
-    pub(super) fn page_of<T: Object>(
-        &self,
-        page: PageRequest,
-        wanted: impl Fn(&T) -> bool,
-    ) -> List<T> {
         let state = self.state();
         let objects = T::all(&state)
-            .filter(|object| wanted(object))
+            .filter(|object| workspace.is_none_or(|w| w == object.workspace()) && wanted(object))
             .map(|object| (object.age(), Arc::clone(object)));
         let (items, next) = by_age(objects, page);
-        List { items, next, state }
+        Ok(List { items, next, state })
     }
 
     /// Proposes the command that deletes an object, unless `command` refuses. Returns whether the

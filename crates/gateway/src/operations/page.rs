@@ -61,7 +61,15 @@ pub(super) fn by_age<T>(
         .filter(|(age, _)| page.after.is_none_or(|after| *age > after))
         .collect();
     rest.sort_unstable_by_key(|(age, _)| *age);
-    let (rest, more) = page.take(rest.into_iter());
+    of_sorted(rest.into_iter(), page)
+}
+
+/// Like [`by_age`], for the objects that follow the previous page, in the order of their age.
+pub(super) fn of_sorted<T>(
+    rest: impl Iterator<Item = (Age, T)>,
+    page: PageRequest,
+) -> (Vec<T>, Option<Age>) {
+    let (rest, more) = page.take(rest);
     let next = rest.last().map(|(age, _)| *age).filter(|_| more);
     (rest.into_iter().map(|(_, object)| object).collect(), next)
 }

@@ -299,3 +299,65 @@ async fn a_sandbox_logs_in_with_the_identity_token_of_its_platform() {
         Code::Unauthenticated
     );
 }
+
+#[tokio::test]
+#[ignore = "depends on timing: compares the durations of requests"]
+async fn logins_and_pages_take_no_longer_beside_thousands_of_sandboxes() {
+    let signer = Signer::new("k");
+    let admin = Some(AdminToken::new(&Secret::from(ADMIN)));
+    let mut guarded = Config { admin, ..config() };
+    guarded.bounds.calls_burst = 100_000;
+    let harness = Harness::with_web(guarded, Idp::new(&[&signer]) as Arc<_>).await;
+    let pod = signer.sign(&json!({
+        "iss": ISSUER,
+        "aud": "evermint",
+        "sub": "pod-0",
+        "exp": START.0 / 1_000 + 600,
+    }));
+
+    let create = async |number: u32| {
+        let request = v1::CreateSandboxRequest {
+            name: format!("box-{number}"),
+            identity: Some(v1::IdentityLogin {
+                require_workspace: false,
+                issuer: ISSUER.to_owned(),
+                audience: "evermint".to_owned(),
+                claims: strings(&[("sub", &format!("pod-{number}"))]),
+            }),
+            ..Default::default()
+        };
+        let created = harness.sandboxes().create_sandbox(by(ADMIN, request)).await;
+        created.unwrap();
+    };
+    let log_in = async || drop(read(&harness, &pod, "box-0").await.unwrap());
+    let list = async || {
+        let request = v1::ListSandboxesRequest {
+            page_size: 1,
+            ..Default::default()
+        };
+        let listed = harness.sandboxes().list_sandboxes(by(ADMIN, request)).await;
+        listed.unwrap();
+    };
+
+    create(0).await;
+    let alone = [fastest(log_in).await, fastest(list).await];
+    for number in 1..4_000 {
+        create(number).await;
+    }
+    let crowded = [fastest(log_in).await, fastest(list).await];
+
+    for (alone, crowded) in alone.into_iter().zip(crowded) {
+        assert!(crowded < alone * 2, "{crowded:?} instead of {alone:?}");
+    }
+}
+
+/// The duration of the fastest of many requests, which other work has delayed least.
+async fn fastest(request: impl AsyncFn()) -> Duration {
+    let mut fastest = Duration::MAX;
+    for _ in 0..50 {
+        let began = std::time::Instant::now();
+        request().await;
+        fastest = fastest.min(began.elapsed());
+    }
+    fastest
+}

@@ -75,11 +75,7 @@ pub(super) fn checks(state: &State, now: UnixMs) -> [ClusterCheck; 9] {
             && !client.is_expired(client.created_at + URGENT * 2)
     });
 
-    let sandboxes = state
-        .sandboxes
-        .values()
-        .filter_map(|sandbox| state.deletable_from(sandbox))
-        .filter(|deletable_from| now.since(*deletable_from) > LATE);
+    let sandboxes = state.deletable_sandboxes(now.minus(LATE), usize::MAX);
 
     let refused = state
         .credentials_of_named_providers()
@@ -139,7 +135,7 @@ pub(super) fn checks(state: &State, now: UnixMs) -> [ClusterCheck; 9] {
         warning(
             "sandbox-expiry",
             some(
-                sandboxes.count(),
+                sandboxes.len(),
                 "sandboxes have expired but were not removed",
             ),
             "look at the leader's log",

@@ -10,7 +10,7 @@
 //! - A child that nobody uses is marked as unused. Its token is kept for the next sandbox with the
 //!   same narrowing.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::{drop_doubt, make_due};
@@ -179,9 +179,7 @@ impl Tx<'_> {
             return;
         }
 
-        let suspended = self.state.sandboxes.values().filter(|s| s.is_suspended);
-        let attached: BTreeSet<_> = suspended.flat_map(|s| derived::attached_to(s)).collect();
-        unused.retain(|child| !attached.contains(&child.id));
+        unused.retain(|child| !derived::has_suspended_sandbox(self.state, &child.id));
         unused.sort_by_key(|child| std::cmp::Reverse(child.touched));
 
         for (newer_count, child) in unused.iter().enumerate() {

@@ -325,7 +325,7 @@ impl State {
     }
 
     /// The sandboxes of all workspaces that have this user.
-    pub(crate) fn sandboxes_of(&self, user: &UserId) -> impl Iterator<Item = &Arc<Sandbox>> {
+    pub fn sandboxes_of(&self, user: &UserId) -> impl Iterator<Item = &Arc<Sandbox>> + use<'_> {
         let ids = (user.clone(), SandboxId(0))..=(user.clone(), SandboxId(u128::MAX));
         let entries = self.sandboxes_by_user.range(ids);
         entries.filter_map(|(_, id)| self.sandboxes.get(id))

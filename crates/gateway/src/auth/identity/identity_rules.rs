@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use evermint_core::client::{IdentityRule, OAuthClient, limit};
 use evermint_core::id::Workspace;
+use evermint_core::identity_index::RuleShape;
 use evermint_core::network::is_loopback;
 use evermint_core::provider::Sandbox;
 use evermint_core::state::State;
@@ -19,7 +20,7 @@ use evermint_core::time::CalendarMs;
 use evermint_proto::reason::Reason;
 use url::Url;
 
-use crate::auth::identity::overlap::{Overlap, overlap};
+use crate::auth::identity::overlap::{Overlap, only_value, overlap};
 use crate::error::{self, Error};
 
 /// An identity rule, with the client or sandbox that it logs in.
@@ -37,25 +38,62 @@ pub(crate) enum Owner<'a> {
     Sandbox(&'a Sandbox),
 }
 
-/// The rules of all workspaces.
-pub(crate) fn all(state: &State) -> impl Iterator<Item = Rule<'_>> {
-    let clients = state.clients.values().filter_map(|client| {
+/// The rules of the clients of all workspaces.
+pub(crate) fn of_clients(state: &State) -> impl Iterator<Item = Rule<'_>> {
+    state.clients.values().filter_map(|client| {
         Some(Rule {
             identity: client.config.login.identity()?,
             workspace: &client.workspace,
             owner: Owner::Client(client),
             created: state.date(client.created_at),
         })
-    });
-    let sandboxes = state.sandboxes.values().filter_map(|sandbox| {
+    })
+}
+
+/// The rules of the sandboxes with one of `shapes` that may accept a token with these `values`: see
+/// [`State::sandboxes_for_claims`].
+pub(crate) fn of_sandboxes<'a>(
+    state: &'a State,
+    shapes: &[&RuleShape],
+    values: &dyn Fn(&str) -> Option<Vec<String>>,
+) -> impl Iterator<Item = Rule<'a>> + use<'a> {
+    let mut sandboxes: Vec<_> = shapes
+        .iter()
+        .flat_map(|shape| state.sandboxes_for_claims(shape, values))
+        .collect();
+    sandboxes.sort_unstable_by_key(|sandbox| sandbox.id);
+    sandboxes.dedup_by_key(|sandbox| sandbox.id);
+
+    sandboxes.into_iter().filter_map(|sandbox| {
         Some(Rule {
             identity: sandbox.identity.as_ref()?,
             workspace: &sandbox.workspace,
             owner: Owner::Sandbox(sandbox),
             created: sandbox.created_at,
         })
-    });
-    clients.chain(sandboxes)
+    })
+}
+
+/// The shapes of the sandboxes' rules for `issuer` in the workspaces that are `wanted`.
+pub(crate) fn shapes<'a>(
+    state: &'a State,
+    issuer: &str,
+    wanted: impl Fn(&Workspace) -> bool,
+) -> Vec<&'a RuleShape> {
+    state
+        .rule_shapes()
+        .map(|(shape, _)| shape)
+        .filter(|shape| shape.issuer == issuer && wanted(&shape.workspace))
+        .collect()
+}
+
+/// The issuers that rules name, each with the rule's workspace. A pair can appear several times.
+pub(crate) fn issuers(state: &State) -> impl Iterator<Item = (&String, &Workspace)> {
+    let of_clients = of_clients(state).map(|rule| (&rule.identity.issuer, rule.workspace));
+    let of_sandboxes = state
+        .rule_shapes()
+        .map(|(shape, _)| (&shape.issuer, &shape.workspace));
+    of_clients.chain(of_sandboxes)
 }
 
 /// Of the rules that accept a token, keeps those for a request that names neither a workspace nor a
@@ -117,8 +155,8 @@ pub(crate) fn check_new(
     new: &IdentityRule,
     can_edit: impl Fn(&Workspace) -> bool,
 ) -> Result<(), Error> {
-    let own = all(state).filter(|rule| rule.workspace == workspace);
-    let issuers: BTreeSet<_> = own.map(|rule| &rule.identity.issuer).collect();
+    let own = issuers(state).filter(|(_, of)| *of == workspace);
+    let issuers: BTreeSet<_> = own.map(|(issuer, _)| issuer).collect();
     if issuers.len() >= limit::ISSUERS && !issuers.contains(&new.issuer) {
         let max = limit::ISSUERS;
         let message = format!(
@@ -127,7 +165,9 @@ pub(crate) fn check_new(
         );
         return Err(error::new(Reason::WorkspaceFull, message));
     }
-    check_against(all(state), workspace, new, can_edit)
+
+    let others = similar(state, new, |other| other != workspace);
+    check_against(others, workspace, new, can_edit)
 }
 
 /// Checks a rule again after it was stored. Two replicas may have checked conflicting rules at the
@@ -141,10 +181,42 @@ pub(crate) fn check_stored(
     new: &IdentityRule,
     can_edit: impl Fn(&Workspace) -> bool,
 ) -> Result<(), Error> {
-    let own = all(state).filter(|rule| rule.workspace == workspace && rule.identity == new);
-    let created = own.map(|rule| rule.created).max();
-    let earlier = all(state).filter(|rule| Some(rule.created) <= created);
+    let mut others = similar(state, new, |other| other != workspace).peekable();
+    if others.peek().is_none() {
+        return Ok(());
+    }
+
+    // The stored rule has exactly these claims, so one that no other sandbox has finds it quickly.
+    let own_shapes = shapes(state, &new.issuer, |other| other == workspace);
+    let own_values = |claim: &str| {
+        let mut values = Vec::from_iter(new.claims.get(claim).cloned());
+        if claim == "aud" {
+            values.push(new.audience.clone());
+        }
+        Some(values)
+    };
+    let created = of_clients(state)
+        .chain(of_sandboxes(state, &own_shapes, &own_values))
+        .filter(|rule| rule.workspace == workspace && rule.identity == new)
+        .map(|rule| rule.created)
+        .max();
+
+    let earlier = others.filter(|rule| Some(rule.created) <= created);
     check_against(earlier, workspace, new, can_edit)
+}
+
+/// The rules in the `wanted` workspaces that may share a token with `new`.
+fn similar<'a>(
+    state: &'a State,
+    new: &IdentityRule,
+    wanted: impl Fn(&Workspace) -> bool,
+) -> impl Iterator<Item = Rule<'a>> {
+    let shapes = shapes(state, &new.issuer, &wanted);
+    let values = |claim: &str| only_value(new, claim).map(|value| vec![value.clone()]);
+    let of_sandboxes = of_sandboxes(state, &shapes, &values);
+
+    let of_clients = of_clients(state).filter(move |rule| wanted(rule.workspace));
+    of_clients.chain(of_sandboxes)
 }
 
 fn check_against<'a>(

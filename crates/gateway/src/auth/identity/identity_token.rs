@@ -99,11 +99,22 @@ pub(crate) fn issuer_of(token: &[u8]) -> Option<String> {
 
 /// One claim of a token that is not verified.
 pub(crate) fn unverified(token: &[u8], name: &str) -> Option<String> {
+    Some(unverified_claims(token)?.get(name)?.as_str()?.to_owned())
+}
+
+/// The audiences of a token that is not verified.
+pub(crate) fn unverified_audiences(token: &[u8]) -> Vec<String> {
+    words(
+        unverified_claims(token).unwrap_or_default().get("aud"),
+        false,
+    )
+}
+
+fn unverified_claims(token: &[u8]) -> Option<Map<String, Value>> {
     if token.len() > LENGTH_MAX {
         return None;
     }
-    let claims = jsonwebtoken::dangerous::insecure_decode_claims::<Map<String, Value>>(token);
-    Some(claims.ok()?.get(name)?.as_str()?.to_owned())
+    jsonwebtoken::dangerous::insecure_decode_claims(token).ok()
 }
 
 /// Verifies a token with a known key.

@@ -66,6 +66,12 @@ pub(crate) fn overlap(a: &IdentityRule, b: &IdentityRule) -> Overlap {
     }
 }
 
+/// The one value that `claim` has in all tokens that satisfy `rule`, if there is one.
+pub(crate) fn only_value<'a>(rule: &'a IdentityRule, claim: &str) -> Option<&'a String> {
+    let pattern = rule.claims.get(claim)?;
+    (SINGLE_VALUED.contains(&claim) && !pattern.ends_with('*')).then_some(pattern)
+}
+
 /// The patterns that `sub` has to match. Kubernetes puts the namespace into it.
 fn subjects(rule: &IdentityRule) -> Vec<String> {
     let implied = rule.claims.get(NAMESPACE).map(|namespace| {

@@ -14,7 +14,9 @@ use crate::auth::caller::Caller;
 use crate::auth::client_session::{ClientSession, Proof};
 use crate::auth::identity::identity_rules;
 use crate::auth::identity::identity_rules::Owner;
-use crate::auth::identity::identity_token::{Expected, LEEWAY, VerifiedClaims, issuer_of};
+use crate::auth::identity::identity_token::{
+    Expected, LEEWAY, VerifiedClaims, issuer_of, unverified_audiences,
+};
 use crate::auth::identity::jwks::Keys;
 use crate::auth::sandbox_token::SandboxClaims;
 use crate::error::{self, Error};
@@ -84,26 +86,41 @@ impl Issuers {
         let state = view.state();
         let workspace = wanted.workspace.as_ref();
         let id = wanted.client_id.as_deref();
-        let rules = identity_rules::all(&state).filter(|rule| {
+        let is_in_scope = |other: &Workspace| workspace.is_none_or(|named| other == named);
+        let rules = identity_rules::of_clients(&state).filter(|rule| {
             let has_id = |id| matches!(rule.owner, Owner::Client(c) if c.id.to_string() == id);
-            rule.identity.issuer == issuer
-                && workspace.is_none_or(|workspace| rule.workspace == workspace)
-                && id.is_none_or(has_id)
+            rule.identity.issuer == issuer && is_in_scope(rule.workspace) && id.is_none_or(has_id)
         });
         let mut rules: Vec<_> = rules.collect();
-        if rules.is_empty() {
+        let shapes = match id {
+            Some(_) => Vec::new(),
+            None => identity_rules::shapes(&state, &issuer, is_in_scope),
+        };
+        if rules.is_empty() && shapes.is_empty() {
             return Ok(None);
         }
 
-        let audiences: BTreeSet<_> = rules.iter().map(|r| &r.identity.audience).collect();
+        // Each sandbox may have an audience of its own, so this starts from those of the token.
+        let is_expected = |audience: &String| {
+            let mut sandboxes = shapes
+                .iter()
+                .flat_map(|shape| state.sandboxes_with_audience(shape, Some(audience)));
+            rules.iter().any(|r| r.identity.audience == *audience) || sandboxes.next().is_some()
+        };
+        let audience = unverified_audiences(token).into_iter().find(is_expected);
         let expected = Expected {
-            audiences: audiences.into_iter().cloned().collect(),
+            audiences: Vec::from_iter(audience),
             issuer,
             leeway: LEEWAY,
         };
         let keys = self.keys(&state, &expected.issuer);
         keys.renew().await;
         let claims = keys.verify(token, &expected, view.wall()).await?;
+
+        let values = |claim: &str| Some(claims.values(claim, false));
+        if wanted.purpose != Purpose::OAuth {
+            rules.extend(identity_rules::of_sandboxes(&state, &shapes, &values));
+        }
         rules.retain(|rule| is_for(rule.owner, wanted.purpose) && accepts(rule.identity, &claims));
         if workspace.is_none() && id.is_none() {
             identity_rules::keep_one_workspace(&mut rules)?;
@@ -159,7 +176,7 @@ impl Issuers {
     fn keys(&self, state: &State, name: &str) -> Arc<Keys> {
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         if known.len() >= ISSUERS_KEPT && !known.contains_key(name) {
-            let named = identity_rules::all(state).map(|rule| &rule.identity.issuer);
+            let named = identity_rules::issuers(state).map(|(issuer, _)| issuer);
             let named: BTreeSet<_> = named.collect();
             known.retain(|issuer, _| named.contains(issuer));
         }

@@ -80,22 +80,24 @@ fn identity_issuers(state: &State, workspace: Option<&Workspace>) -> Vec<Identit
         let ClientAuthMethod::Identity(rule) = &c.config.login else {
             return None;
         };
-        Some((rule, "client", &c.workspace, &c.name))
+        Some((&rule.issuer, 1, "client", &c.workspace, &c.name))
     });
 
-    let sandboxes = state.sandboxes.values();
-    let sandboxes =
-        sandboxes.filter_map(|s| Some((s.identity.as_ref()?, "sandbox", &s.workspace, &s.name)));
+    let sandboxes = state.rule_shapes().filter_map(|(shape, count)| {
+        let s = state.sandboxes_with_audience(shape, None).next()?;
+        Some((&shape.issuer, count, "sandbox", &s.workspace, &s.name))
+    });
+
     let mut issuers = BTreeMap::new();
-    for (rule, kind, owner_workspace, name) in clients.chain(sandboxes) {
+    for (issuer, count, kind, owner_workspace, name) in clients.chain(sandboxes) {
         if workspace.is_none_or(|workspace| workspace == owner_workspace) {
             let new = || IdentityIssuer {
-                issuer: rule.issuer.clone(),
+                issuer: issuer.clone(),
                 rules: 0,
                 example: format!("{kind} {owner_workspace}/{name}"),
                 problem: None,
             };
-            issuers.entry(&rule.issuer).or_insert_with(new).rules += 1;
+            issuers.entry(issuer).or_insert_with(new).rules += count;
         }
     }
     issuers.into_values().collect()

@@ -36,8 +36,8 @@ impl Operations {
             }
         }
 
-        for sandbox in state.sandboxes.values() {
-            by_name.entry(&sandbox.workspace).or_default().sandboxes += 1;
+        for (workspace, count) in state.sandbox_counts() {
+            by_name.entry(workspace).or_default().sandboxes += count;
         }
 
         for client in state.clients.values() {

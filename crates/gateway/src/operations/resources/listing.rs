@@ -35,10 +35,7 @@ impl<'s> Stored<'s> {
         workspace: Option<&'s Workspace>,
     ) -> impl Iterator<Item = Self> {
         // Sandboxes that expire or belong to a user are created at run time, not from files.
-        let permanent = state
-            .sandboxes
-            .values()
-            .filter(|sandbox| sandbox.expires_at.is_none() && sandbox.user.is_none());
+        let permanent = state.permanent_sandboxes();
         let providers = state.named_providers();
         let clients = state.clients.values();
         let all = (state.profiles.values().map(|p| Self::Profile(p)))

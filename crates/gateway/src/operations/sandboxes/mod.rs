@@ -85,7 +85,7 @@ impl Operations {
             tokio::time::sleep(EXPIRY_CHECK).await;
             let state = self.state();
 
-            // Finding the next expiry scans all sandboxes, so it is repeated only after a change.
+            // Finding the next expiry scans the suspended sandboxes, so it is repeated only after a change.
             if !seen_sandboxes.ptr_eq(&state.sandboxes)
                 || !seen_clients.ptr_eq(&state.clients)
                 || seen_changes != state.meta.clock_changes
@@ -95,10 +95,7 @@ impl Operations {
                 seen_sandboxes = state.sandboxes.clone();
                 seen_clients = state.clients.clone();
                 seen_changes.clone_from(&state.meta.clock_changes);
-                next_expiry = seen_sandboxes
-                    .values()
-                    .filter_map(|s| state.expiry_due_at(s))
-                    .min();
+                next_expiry = state.next_sandbox_expiry();
             }
 
             let (me, _) = self.replica.view.identity();

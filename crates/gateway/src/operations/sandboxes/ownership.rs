@@ -2,15 +2,19 @@
 
 use std::sync::Arc;
 
-use evermint_core::id::{Name, Workspace};
+use evermint_core::connector::UserId;
+use evermint_core::id::{Name, SandboxId, Workspace};
 use evermint_core::provider::Sandbox;
+use evermint_core::sandbox_index::SandboxGroup;
 use evermint_core::state::State;
+use evermint_core::time::CalendarMs;
 
 use crate::auth::caller::{Call, Permit};
-use crate::auth::roles::Role;
+use crate::auth::roles::{Role, RoleTarget};
 use crate::error::{self, Error};
 use crate::operations::Operations;
-use crate::operations::page::{List, PageRequest};
+use crate::operations::objects::Object as _;
+use crate::operations::page::{self, List, PageRequest};
 
 impl Operations {
     /// Finds a sandbox that the caller may change.
@@ -40,21 +44,36 @@ impl Operations {
         Ok((state, sandbox))
     }
 
-    /// Lists the `wanted` sandboxes of one workspace, or with `None` of all. A backend gets only
-    /// its own.
+    /// Lists the sandboxes of one workspace, or with `None` of all. With a `user`, it lists only
+    /// that user's. A backend gets only its own.
     pub(crate) fn list_sandboxes(
         &self,
         call: &Call,
         workspace: Option<&Workspace>,
+        user: Option<&str>,
         page: PageRequest,
-        wanted: impl Fn(&Sandbox) -> bool,
     ) -> Result<List<Sandbox>, Error> {
-        let Some((backend, workspace)) = call.caller.backend().zip(workspace) else {
-            return self.list_where(call, workspace, page, wanted);
+        let group = if let Some((backend, workspace)) = call.caller.backend().zip(workspace) {
+            call.require_backend_or(Role::Reader, workspace)?;
+            SandboxGroup::Backend(backend.id)
+        } else {
+            let target = workspace.map_or(RoleTarget::Everywhere, RoleTarget::from);
+            call.require(Role::Reader, target)?;
+            workspace.map_or(SandboxGroup::All, SandboxGroup::Workspace)
         };
 
-        call.require_backend_or(Role::Reader, workspace)?;
-        Ok(self.page_of(page, |sandbox| backend.owns(sandbox) && wanted(sandbox)))
+        let state = self.state();
+        let with_age = |sandbox: &Arc<Sandbox>| (sandbox.age(), Arc::clone(sandbox));
+        let (items, next) = if let Some(user) = user {
+            let user = user.parse::<UserId>().ok();
+            let sandboxes = user.iter().flat_map(|user| state.sandboxes_of(user));
+            let sandboxes = sandboxes.filter(|sandbox| group.contains(sandbox));
+            page::by_age(sandboxes.map(with_age), page)
+        } else {
+            let after = page.after.map(|(at, id)| (CalendarMs(at), SandboxId(id)));
+            page::of_sorted(state.sandboxes_by_age(group, after).map(with_age), page)
+        };
+        Ok(List { items, next, state })
     }
 }
 

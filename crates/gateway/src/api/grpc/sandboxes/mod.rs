@@ -113,13 +113,10 @@ impl Sandboxes for Services {
         if request.user.as_deref() == Some("") {
             return Err(crate::error::invalid_field("user", "must not be empty").into());
         }
-        let is_wanted = |sandbox: &Sandbox| {
-            let user = sandbox.user.as_ref().map(|user| user.as_str());
-            request.user.is_none() || user == request.user.as_deref()
-        };
+        let user = request.user.as_deref();
         let list = self
             .operations
-            .list_sandboxes(&call, workspace.as_ref(), page, is_wanted)?;
+            .list_sandboxes(&call, workspace.as_ref(), user, page)?;
         let (sandboxes, next_page_token) = page::fill_by_age(&list, |sandbox| {
             Some(self.encode_sandbox(&list.state, sandbox))
         });
