@@ -17,7 +17,7 @@ use evermint_core::secret::Secret;
 use evermint_tls::{ClientFiles, Files};
 use rustls::sign::CertifiedKey;
 use tokio::runtime::Handle;
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tonic::transport::Certificate;
@@ -67,6 +67,7 @@ pub struct Builder {
     issuer: Option<Arc<dyn TokenSource>>,
     /// Set if the clients of many sandboxes share their connections.
     pool: Option<Arc<Pool>>,
+    replica_addresses: Option<mpsc::Sender<Vec<String>>>,
 }
 
 /// The default of `Builder::max_staleness`.
@@ -95,6 +96,7 @@ impl Default for Builder {
             resolver: Arc::new(SystemResolver),
             issuer: None,
             pool: None,
+            replica_addresses: None,
         }
     }
 }
@@ -261,6 +263,14 @@ impl Builder {
         self
     }
 
+    /// Sends the advertised addresses of all replicas to `sender` when a stream opens at such an
+    /// address, unless the channel is full. A program can then warn that it lacks some
+    /// [`endpoints`](Self::endpoints). The client never calls these addresses.
+    pub fn report_replica_addresses(mut self, sender: mpsc::Sender<Vec<String>>) -> Self {
+        self.replica_addresses = Some(sender);
+        self
+    }
+
     /// Starts to follow the bundle, on the tokio runtime of the caller.
     ///
     /// # Errors
@@ -347,6 +357,7 @@ impl Builder {
                 timing: self.timing,
                 channels: HashMap::new(),
                 group: self.pool.map(|pool| pool.join()),
+                replica_addresses: self.replica_addresses,
             },
             addresses,
             addresses_wanted,
@@ -375,6 +386,7 @@ impl Builder {
             timing: self.timing.clone(),
             channels: HashMap::new(),
             group: None,
+            replica_addresses: None,
         })
     }
 

@@ -26,6 +26,9 @@ pub mod metadata {
     /// In the response to a health check: opaque ids of the cluster's replicas, separated by
     /// commas.
     pub const MEMBERS: &str = "evermint-members";
+    /// In the response to a watch that was sent to the replica's own advertised address: the
+    /// addresses of all replicas, separated by commas. They are for messages, and never dialled.
+    pub const REPLICAS: &str = "evermint-replicas";
 }
 
 /// The request of a method without streams.

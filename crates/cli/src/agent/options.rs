@@ -18,7 +18,7 @@ use evermint_process::otlp::{EXPORT, start_export};
 use evermint_process::proxies;
 use evermint_proto::reason::Reason;
 use futures::future::OptionFuture;
-use tokio::sync::oneshot;
+use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
@@ -26,6 +26,7 @@ use super::{call_log, login};
 use crate::common::gateways::ClientArgs;
 use crate::common::hints::{self, hint};
 use crate::common::output_file::Inputs;
+use crate::context::replica_list;
 
 /// The variable of --sandbox.
 pub(super) const SANDBOX: &str = "EVERMINT_SANDBOX";
@@ -281,6 +282,10 @@ impl AgentArgs {
 
     async fn client(&self, args: &ClientArgs, sandbox: &str) -> Result<Client> {
         let mut builder = self.connection(args)?.sandbox(sandbox);
+        // An operator gets this warning from `context set` and `doctor`, and not in each run.
+        if !self.uses_operators_login() {
+            builder = warning_of_missing_replicas(builder, args);
+        }
         builder = match (&self.sandbox_token_file, std::env::var(TOKEN)) {
             (Some(_), Ok(_)) => {
                 let problem = format!("give --sandbox-token-file or {TOKEN}, not both");
@@ -299,6 +304,20 @@ impl AgentArgs {
         }
         builder.build().map_err(|error| usage(error.to_string()))
     }
+}
+
+/// Lets the agent log a warning, once, if its gateways are only some of the cluster's replicas.
+pub(super) fn warning_of_missing_replicas(builder: Builder, args: &ClientArgs) -> Builder {
+    let (sender, mut reports) = mpsc::channel::<Vec<String>>(1);
+    let given = args.gateway.clone();
+    tokio::spawn(async move {
+        while let Some(advertised) = reports.recv().await {
+            if let Some(warning) = replica_list::check_agent(&given, &advertised).await {
+                return tracing::warn!("{}; {}", warning.finding, warning.remedy);
+            }
+        }
+    });
+    builder.report_replica_addresses(sender)
 }
 
 /// Each ends after its last record.

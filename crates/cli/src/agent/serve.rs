@@ -18,7 +18,7 @@ use evermint_process::logs::log_to_stderr;
 use evermint_process::stop::Stop;
 use tokio::time::timeout;
 
-use super::options::{AgentArgs, Exports, SANDBOX, explained, finish};
+use super::options::{AgentArgs, Exports, SANDBOX, explained, finish, warning_of_missing_replicas};
 use crate::common::gateways::ClientArgs;
 use crate::common::hints::hint;
 
@@ -166,8 +166,9 @@ impl AgentServeArgs {
             client_id: self.client_id.clone(),
             proof,
         };
-        let clients = SharedClients::new(self.args.connection(client)?, login)
-            .map_err(|error| usage(error.to_string()))?;
+        let connection = warning_of_missing_replicas(self.args.connection(client)?, client);
+        let clients =
+            SharedClients::new(connection, login).map_err(|error| usage(error.to_string()))?;
         let (config, exported) =
             self.args
                 .config(client, self.sandbox.as_deref(), config_with_addresses)?;

@@ -20,7 +20,7 @@ use super::store;
 use crate::common::gateways::{ClientArgs, Gateways};
 
 /// Longest wait for one gateway.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+pub(super) const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 type Members = BTreeSet<String>;
 
@@ -125,8 +125,11 @@ async fn probe(args: &ClientArgs, url: &str) -> Option<Members> {
         admin_token_file: None,
         ..args.clone()
     };
-    let gateways = Gateways::new(&anonymous).ok()?;
+    ask_members(&Gateways::new(&anonymous).ok()?).await
+}
 
+/// The members of the cluster, according to the health check of `gateways`.
+pub(super) async fn ask_members(gateways: &Gateways) -> Option<Members> {
     let call = gateways.open(async |connection| {
         let response = HealthClient::new(connection)
             .check(HealthCheckRequest::default())
@@ -143,9 +146,12 @@ fn parse_members(list: &str) -> Option<Members> {
     (!list.is_empty()).then(|| list.split(',').map(str::to_owned).collect())
 }
 
-/// The API addresses of all replicas, according to the cluster's status.
 async fn advertised_addresses(home: &ClientArgs) -> Option<Vec<String>> {
-    let gateways = Gateways::new(home).ok()?;
+    ask_addresses(&Gateways::new(home).ok()?).await
+}
+
+/// The API addresses of all replicas, according to the cluster's status.
+pub(super) async fn ask_addresses(gateways: &Gateways) -> Option<Vec<String>> {
     let call = gateways.read(v1::GetClusterStatusRequest::default());
     let status = timeout(PROBE_TIMEOUT, call).await.ok()?.ok()?;
     Some(

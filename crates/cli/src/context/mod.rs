@@ -7,6 +7,7 @@ mod choice;
 mod given;
 mod membership;
 pub mod personal;
+pub mod replica_list;
 mod store;
 mod target;
 mod view;
@@ -19,6 +20,7 @@ use evermint_process::exit::usage;
 use evermint_process::stdio::note;
 use evermint_proto::v1;
 pub use given::GivenOptions;
+use replica_list::ListWarning;
 use store::{Contexts, StoredContext};
 use tonic::Code;
 
@@ -124,12 +126,20 @@ async fn set(name: String, mut client: ClientArgs, mut given: GivenOptions) -> R
         let workspace = client.workspace.parse::<Workspace>();
         workspace.map_err(|problem| usage(format!("--workspace {problem}")))?;
 
-        all.contexts.insert(name, to_stored_context(&client)?);
+        all.contexts
+            .insert(name.clone(), to_stored_context(&client)?);
         Ok(())
     })?;
 
-    // A context can be set up before its cluster is running, so this may fail.
-    membership::remember(&client).await;
+    // A context can be set up before its cluster is running, so these calls may fail.
+    let gateways = Gateways::new(&client)?;
+    let (_, warning) = tokio::join!(
+        membership::remember(&client),
+        Box::pin(replica_list::check(&gateways, Some(&name)))
+    );
+    if let Some(ListWarning { finding, remedy }) = warning {
+        note(&format!("warning: {finding}; {remedy}"));
+    }
     Ok(contexts)
 }
 

@@ -8,13 +8,15 @@ use std::time::Duration;
 use evermint_core::port::Clock;
 use evermint_core::secret::Secret;
 use evermint_core::time::MonoMs;
+use evermint_proto::metadata::REPLICAS;
 use evermint_proto::v1;
 use evermint_proto::v1::bundles_client::BundlesClient;
 use evermint_tls::{ClientFiles, Connector};
 use rustls::pki_types::ServerName;
 use rustls::sign::CertifiedKey;
+use tokio::sync::mpsc;
 use tokio::time::timeout;
-use tonic::metadata::{Ascii, MetadataValue};
+use tonic::metadata::{Ascii, MetadataMap, MetadataValue};
 use tonic::transport::{Certificate, Channel, Endpoint};
 use tonic::{Request, Streaming};
 
@@ -46,6 +48,8 @@ pub(crate) struct Connections {
     pub(crate) channels: HashMap<EndpointAddress, Channel>,
     /// The source of `channels`, if other clients use them too.
     pub(crate) group: Option<Arc<Group>>,
+    /// Receives the addresses that the replicas advertise.
+    pub(crate) replica_addresses: Option<mpsc::Sender<Vec<String>>>,
 }
 
 /// The time of the request, the first message of a stream, and the rest.
@@ -104,9 +108,9 @@ impl Connections {
             let request = authenticated(self.source.as_deref(), request).await?;
             let sent = self.clock.read().boot;
             let answer = client.watch_bundle(request).await;
-            let mut stream = answer
-                .map_err(|s| CallFailure::from_stream(&s, false))?
-                .into_inner();
+            let answer = answer.map_err(|s| CallFailure::from_stream(&s, false))?;
+            self.report_replica_addresses(answer.metadata());
+            let mut stream = answer.into_inner();
             let message = next(&mut stream, bound).await?;
             Ok((sent, message, stream))
         };
@@ -115,6 +119,14 @@ impl Connections {
             self.channels.remove(&target);
             Err(CallFailure::silent(bound))
         })
+    }
+
+    fn report_replica_addresses(&self, response: &MetadataMap) {
+        if let Some(Ok(slot)) = self.replica_addresses.as_ref().map(|s| s.try_reserve())
+            && let Some(Ok(list)) = response.get(REPLICAS).map(MetadataValue::to_str)
+        {
+            slot.send(list.split(',').map(str::to_owned).collect());
+        }
     }
 
     /// Another connection to an endpoint. Behind a load balancer, it may reach another replica.

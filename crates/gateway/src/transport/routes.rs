@@ -14,7 +14,8 @@ use axum::response::Response;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use evermint_core::cluster_ca::sha256;
-use evermint_proto::metadata::MEMBERS;
+use evermint_core::origin::Origin;
+use evermint_proto::metadata::{MEMBERS, REPLICAS};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use tonic::Status;
@@ -31,6 +32,8 @@ use crate::transport::browser;
 use crate::transport::forwarded::Forwarded;
 use crate::transport::http::HttpServer;
 use crate::transport::middleware::credentials;
+
+const WATCH_PATH: &str = "/evermint.v1.Bundles/WatchBundle";
 
 type GrpcFuture = BoxFuture<'static, Result<http::Response<tonic::body::Body>, Infallible>>;
 type GrpcService = Box<dyn Fn(Request) -> GrpcFuture + Send + Sync>;
@@ -158,11 +161,32 @@ impl Routes {
         };
 
         let is_health_check = name == Some("grpc.health.v1.Health");
+        let replicas = self.replica_addresses(request.uri());
         let Ok(mut response) = service(request).await;
+        if let Some(replicas) = replicas {
+            response.headers_mut().insert(REPLICAS, replicas);
+        }
         if is_health_check && let Ok(members) = self.member_ids().parse() {
             response.headers_mut().insert(MEMBERS, members);
         }
         response.map(Body::new)
+    }
+
+    /// Lets an agent warn that it was given only some replicas. The middleware has authenticated
+    /// the caller. One that comes through a load balancer does not learn the addresses behind it.
+    fn replica_addresses(&self, uri: &http::Uri) -> Option<http::HeaderValue> {
+        if uri.path() != WATCH_PATH {
+            return None;
+        }
+
+        let replica = &self.server.operations.replica;
+        let state = replica.latest();
+        let own = &state.replicas.get(&replica.id())?.api_address;
+        if Origin::parse(own)? != Origin::parse(&uri.to_string())? {
+            return None;
+        }
+        let addresses = state.replicas.values().map(|r| r.api_address.as_str());
+        Vec::from_iter(addresses).join(",").parse().ok()
     }
 
     /// Lets a client recognize the cluster before it sends a token. The ids are digests, because

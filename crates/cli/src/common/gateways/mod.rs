@@ -183,6 +183,19 @@ impl Gateways {
         }
     }
 
+    /// Sends no bearer token.
+    pub(crate) fn without_token(self) -> Self {
+        Self {
+            token_file: None,
+            ..self
+        }
+    }
+
+    /// The context that the gateways or their credentials come from.
+    pub(crate) fn context(&self) -> Option<&str> {
+        self.context.as_deref()
+    }
+
     /// Makes a call that changes something. Tries another gateway only if the call certainly had no
     /// effect.
     pub async fn write<M: Method>(&self, request: M) -> Result<M::Response> {

@@ -10,6 +10,7 @@ use std::process::ExitCode;
 use anyhow::Result;
 use evermint_cli::common::ListArgs;
 use evermint_cli::common::context::ClientContext;
+use evermint_cli::context::replica_list;
 use evermint_cli::doctor::view::{CheckLevel, CheckResults};
 use evermint_cli::doctor::{cluster, credentials, personal, workspaces};
 use evermint_process::proxies;
@@ -86,6 +87,7 @@ pub(crate) async fn examine(
         check_isolation(&mut findings);
     }
 
+    let checks_one_host = settings.as_ref().is_ok_and(|given| !is_default(given));
     match settings {
         Ok(settings) if is_default(&settings) => {
             findings.ok(
@@ -106,6 +108,9 @@ pub(crate) async fn examine(
         Err(error) => findings.error("configuration", &error, "correct the settings"),
     }
     if cluster::check(client, peer_certificate.as_deref(), &mut findings).await {
+        if !checks_one_host {
+            replica_list::examine(&client.gateways, &mut findings).await;
+        }
         personal::check_version(client, &mut findings).await;
         credentials::check(workspaces, &proxies, &overrides, client, &mut findings).await;
     }
