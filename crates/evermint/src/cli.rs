@@ -113,7 +113,7 @@ enum TopCommand {
     /// Send signed events when a credential connects, fails, expires or is deleted.
     #[command(subcommand, after_help = evermint_cli::webhook::EXAMPLES)]
     Webhook(evermint_cli::webhook::WebhookCommand),
-    /// Show the cluster, change its members and settings, back it up.
+    /// Set up a cluster, show it, change its members and settings, back it up.
     #[command(subcommand)]
     Cluster(Box<cluster::ClusterCommand>),
     /// Show the keys that encrypt secrets, and rotate them.
@@ -360,6 +360,12 @@ async fn dispatch(cli: Cli) -> Result<ExitCode> {
         | TopCommand::Keygen(_)
         | TopCommand::Completions(_)
         | TopCommand::Man(_) => client,
+        // Its context need not exist yet.
+        TopCommand::Cluster(ref command)
+            if matches!(**command, cluster::ClusterCommand::Prepare(_)) =>
+        {
+            client
+        }
         _ => {
             let client = Box::pin(client.in_context(&given)).await?;
             hints::set_target(client.target(&given));

@@ -210,6 +210,7 @@ impl IsolationArgs {
         }
 
         secrets.extend(agent.private_files().cloned());
+        secrets.extend(context::prepared::secrets());
         secrets
     }
 }

@@ -7,6 +7,7 @@ mod choice;
 mod given;
 mod membership;
 pub mod personal;
+pub mod prepared;
 pub mod replica_list;
 mod store;
 mod target;

@@ -138,7 +138,7 @@ impl Suggestion {
     pub(super) fn scope(&self) -> Scope {
         match Vec::from_iter(self.arguments.split(' ')).as_slice() {
             ["context" | "dev" | "down" | "keygen" | "serve" | "up", ..]
-            | ["cluster", "init" | "recover" | "restore", ..]
+            | ["cluster", "init" | "prepare" | "recover" | "restore", ..]
             | [.., "--help"] => Scope::Machine,
             ["audit" | "cluster" | "keys", ..] => Scope::Cluster,
             _ if self.has("--all-workspaces") => Scope::Cluster,

@@ -5,10 +5,15 @@ use anyhow::Result;
 use clap::Subcommand;
 use evermint_cli::common::gateways::ClientArgs;
 
+use super::prepare::{self, PrepareArgs};
 use super::recovery::{self, InitArgs, RecoverArgs, RestoreArgs};
 
 #[derive(Debug, Subcommand)]
 pub enum ClusterCommand {
+    /// Create the keys, certificates, settings and install scripts for the hosts of a cluster, and a
+    /// context.
+    #[command(after_help = prepare::EXAMPLES)]
+    Prepare(PrepareArgs),
     /// Create a new cluster of one replica, in an empty data directory. Needed once, before the
     /// first `serve`.
     Init(Box<InitArgs>),
@@ -24,6 +29,7 @@ pub enum ClusterCommand {
 impl ClusterCommand {
     pub async fn run(self, client: &ClientArgs) -> Result<()> {
         match self {
+            Self::Prepare(args) => Box::pin(args.run(client)).await,
             Self::Running(command) => command.run(client).await,
             Self::Init(args) => recovery::init(*args, client.output).await,
             Self::Restore(args) => recovery::restore(*args, client.output).await,

@@ -4,6 +4,7 @@ pub mod cluster;
 pub mod connector;
 pub mod doctor;
 pub mod keygen;
+pub mod prepare;
 pub mod recovery;
 pub mod replica_options;
 pub mod support_bundle;

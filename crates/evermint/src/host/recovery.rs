@@ -10,8 +10,9 @@ use std::path::{Path, PathBuf};
 use anyhow::Result;
 use clap::Args;
 use evermint_cli::common::out::OutputFormat;
+use evermint_cli::doctor::connect;
 use evermint_core::apply::Restarted;
-use evermint_process::exit::usage;
+use evermint_process::exit::{advised, usage};
 use evermint_process::stdio::note;
 use evermint_report::page::{Cell, Tone, absolute};
 use evermint_report::words::counted;
@@ -49,6 +50,10 @@ pub struct InitArgs {
     /// Also create an admin token in this new file, for --admin-token-file.
     #[arg(long, value_name = "FILE")]
     admin_token_out: Option<PathBuf>,
+    /// Refuse if one of the other peers in the settings accepts a connection, since it may belong
+    /// to a cluster.
+    #[arg(long)]
+    check_peers: bool,
     #[command(flatten)]
     replica: ServeArgs,
 }
@@ -79,6 +84,10 @@ pub struct RecoverArgs {
 /// Creates a new, empty cluster, and on request its key and admin token.
 pub(crate) async fn init(args: InitArgs, out: OutputFormat) -> Result<()> {
     let settings = args.replica.settings()?;
+    if args.check_peers {
+        refuse_running_peers(&settings).await?;
+    }
+
     let mut secrets = NewSecrets::default();
     for path in args.kek_out.iter().chain(&args.admin_token_out) {
         secrets.create(path)?;
@@ -97,6 +106,20 @@ pub(crate) async fn init(args: InitArgs, out: OutputFormat) -> Result<()> {
         dir.display()
     );
     out.show_as(&json!({ "data_dir": dir }), |page| page.line(text))
+}
+
+/// A connection is enough evidence: a replica that is frozen, or has another key or an expired
+/// certificate, gives no other response.
+async fn refuse_running_peers(settings: &Settings) -> Result<()> {
+    for peer in &settings.peers {
+        if Some(peer) != settings.peer_advertise.as_ref() && connect(peer).await.is_ok() {
+            return Err(advised(
+                format!("no cluster was created, because a server is already running at {peer}"),
+                "let this host join that cluster; if the cluster is no longer needed, stop its replicas first",
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// Creates a new cluster from a backup, or with `--dry-run` only checks the backup.

@@ -39,6 +39,7 @@ mod output;
 mod output_files;
 mod own_tokens;
 mod pasted_keys;
+mod prepare;
 mod proxies;
 mod refresh;
 mod registration;

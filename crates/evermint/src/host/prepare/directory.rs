@@ -1,0 +1,155 @@
+//! The operator's directory for one cluster: its keys, its shared settings, and a folder per host.
+
+use std::fs::{self, DirBuilder};
+use std::io::ErrorKind;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result};
+use evermint_cli::context::prepared::{
+    ADMIN_TOKEN, CA_CERTIFICATE, CA_KEY, INSTALL_SCRIPT, host_folders,
+};
+use evermint_files::{Placement, TEXT_MAX, write_atomically};
+use evermint_process::exit::advised;
+use evermint_server::key_file;
+
+use super::certificates::{Authority, Issued};
+use super::host::Host;
+
+pub(super) const KEK: &str = "kek";
+/// The settings from `--config`.
+pub(super) const SETTINGS: &str = "settings.toml";
+/// The names from `--name`, one per line.
+pub(super) const NAMES: &str = "names";
+
+const UNIT: &str = include_str!("../../../../../deploy/evermint.service");
+
+pub(super) struct ClusterDirectory<'a>(pub(super) &'a Path);
+
+impl ClusterDirectory<'_> {
+    pub(super) fn file(&self, name: &str) -> PathBuf {
+        self.0.join(name)
+    }
+
+    /// The hosts that have a folder.
+    pub(super) fn hosts(&self) -> Vec<Host> {
+        let folders = host_folders(self.0).into_iter();
+        let hosts = folders.filter_map(|folder| folder.file_name()?.to_str()?.parse().ok());
+        hosts.collect()
+    }
+
+    /// Whether no host or client can depend on this directory yet.
+    pub(super) fn is_new(&self) -> bool {
+        self.hosts().is_empty()
+            && ![CA_KEY, CA_CERTIFICATE]
+                .iter()
+                .any(|name| self.file(name).exists())
+    }
+
+    /// The text of a file, which is empty if the file does not exist.
+    pub(super) fn text(&self, name: &str) -> Result<String> {
+        let path = self.file(name);
+        match evermint_files::read_text(&path, TEXT_MAX) {
+            Ok(text) => Ok(text.to_string()),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(String::new()),
+            Err(error) => Err(error).context(format!("cannot read {}", path.display())),
+        }
+    }
+
+    /// Refuses to write into folders that may hold another cluster's keys.
+    pub(super) fn refuse_used_folders(&self, hosts: &[Host]) -> Result<()> {
+        match hosts.iter().find(|host| self.file(host.as_str()).exists()) {
+            Some(host) => Err(advised(
+                format!(
+                    "{} exists, but is not a folder of this cluster",
+                    self.file(host.as_str()).display()
+                ),
+                "give a new directory with --out",
+            )),
+            None => Ok(()),
+        }
+    }
+
+    /// Creates the CA of a new directory, and the secrets that the operator has not put there.
+    pub(super) fn create_keys(&self) -> Result<()> {
+        create_private_directory(self.0)?;
+        for name in [KEK, ADMIN_TOKEN] {
+            if !self.file(name).exists() {
+                key_file::create(&self.file(name))?;
+            }
+        }
+
+        let ca = Authority::generate()?;
+        self.write(CA_KEY, &ca.key)?;
+        self.write(CA_CERTIFICATE, &ca.certificate)
+    }
+
+    /// A missing key is never created again, because the new one would not fit the installed hosts.
+    pub(super) fn require_keys(&self) -> Result<()> {
+        for name in [KEK, ADMIN_TOKEN, CA_CERTIFICATE, CA_KEY] {
+            if self.file(name).exists() {
+                continue;
+            }
+
+            let remedy = match name {
+                CA_KEY => "put it back; no host has a copy, and without it you need a new CA (docs/guides/run-a-cluster.md)".to_owned(),
+                _ => format!("put it back; each installed host has a copy in /etc/evermint/{name}"),
+            };
+            let problem = format!("{} is missing", self.file(name).display());
+            return Err(advised(problem, remedy));
+        }
+        Ok(())
+    }
+
+    pub(super) fn write(&self, name: &str, text: &str) -> Result<()> {
+        write_private(&self.file(name), text.as_bytes())
+    }
+
+    /// Writes all that a host needs, and returns its folder. The CA's key is not part of it.
+    pub(super) fn write_folder(
+        &self,
+        host: &Host,
+        api: &Issued,
+        settings: &str,
+        script: &str,
+    ) -> Result<PathBuf> {
+        let folder = self.file(host.as_str());
+        create_private_directory(&folder)?;
+
+        for name in [KEK, ADMIN_TOKEN, CA_CERTIFICATE] {
+            let source = self.file(name);
+            let content = evermint_files::read(&source, TEXT_MAX)
+                .with_context(|| format!("cannot read {}", source.display()))?;
+            write_private(&folder.join(name), &content)?;
+        }
+        for (name, text) in [
+            ("api.key", api.key.as_str()),
+            ("api.crt", &api.certificate),
+            ("evermint.toml", settings),
+            ("evermint.service", UNIT),
+        ] {
+            write_private(&folder.join(name), text.as_bytes())?;
+        }
+
+        // The script comes last, so that a new folder is complete if it has one.
+        let path = folder.join(INSTALL_SCRIPT);
+        write_atomically(&path, script.as_bytes(), 0o700, Placement::Durable)
+            .with_context(|| format!("cannot write {}", path.display()))?;
+        Ok(folder)
+    }
+}
+
+fn create_private_directory(path: &Path) -> Result<()> {
+    let is_empty = fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_none());
+    let created = if is_empty {
+        fs::set_permissions(path, std::os::unix::fs::PermissionsExt::from_mode(0o700))
+    } else {
+        DirBuilder::new().recursive(true).mode(0o700).create(path)
+    };
+    created.with_context(|| format!("cannot create {}", path.display()))
+}
+
+fn write_private(path: &Path, content: &[u8]) -> Result<()> {
+    write_atomically(path, content, 0o600, Placement::Durable)
+        .with_context(|| format!("cannot write {}", path.display()))
+}
