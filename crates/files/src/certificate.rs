@@ -60,6 +60,16 @@ pub fn validity(der: &[u8]) -> Option<std::ops::Range<i64>> {
     Some(parsed.validity().not_before.timestamp()..parsed.validity().not_after.timestamp())
 }
 
+/// A limit of a [`validity`] in RFC 3339, for messages.
+pub fn validity_date(seconds: i64) -> String {
+    let Ok(time) = x509_parser::time::ASN1Time::from_timestamp(seconds) else {
+        return seconds.to_string();
+    };
+    let time = time.to_datetime();
+    let (hour, minute, second) = time.to_hms();
+    format!("{}T{hour:02}:{minute:02}:{second:02}Z", time.date())
+}
+
 /// Whether a certificate has `CA:TRUE`.
 pub fn is_ca(certificate: &CertificateDer<'_>) -> bool {
     parse_x509_certificate(certificate).is_ok_and(|(_, parsed)| parsed.is_ca())

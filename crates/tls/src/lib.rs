@@ -10,6 +10,7 @@ mod balancer;
 mod config;
 mod connect;
 mod error;
+mod failure;
 mod files;
 mod limiter;
 mod newest;
@@ -20,6 +21,7 @@ pub use config::{ClientAuth, ClientFiles, client_config, following, server_confi
 pub use connect::Connector;
 pub use error::Error;
 pub use evermint_net::tls::provider;
+pub use failure::ConnectFailure;
 pub use files::{Files, ParsedFiles, RELOAD_EVERY, follow, follow_checked};
 pub use limiter::{ConnectionLimiter, ConnectionLimits, LimitedStream, OnDrop, network};
 pub use newest::NewestCalls;

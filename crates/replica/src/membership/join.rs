@@ -20,7 +20,7 @@ use tonic::Code;
 use crate::config::Config;
 use crate::error::Error;
 use crate::local::Local;
-use crate::membership::{own_address, upgrade};
+use crate::membership::{join_failure, own_address, upgrade};
 use crate::network::peer_status::names;
 use crate::network::peers::{PeerClients, PeerError};
 use crate::network::security::{Security, sign_join};
@@ -78,7 +78,7 @@ pub(crate) async fn join_or_bootstrap(
                     }
                 }
                 Ok(_) => {}
-                Err(error) => waits.push(format!("{peer} does not answer yet: {error}")),
+                Err(error) => waits.push(join_failure::describe(peers, peer, error).await),
             }
         }
 
@@ -88,6 +88,11 @@ pub(crate) async fn join_or_bootstrap(
             && should_bootstrap(expect, (identity.installation, peer_address), &hellos)
         {
             return Ok(identity.first_replica());
+        }
+
+        // The only peer that runs may be the one whose address this replica has copied.
+        if config.peers.iter().any(|peer| peer == peer_address) {
+            own_address::check_waiting(peers, identity.installation, peer_address).await?;
         }
 
         // Log the reasons to wait only when they change.

@@ -5,6 +5,7 @@ pub(crate) mod certificates;
 pub(crate) mod drain;
 pub(crate) mod fork;
 pub(crate) mod join;
+mod join_failure;
 pub(crate) mod join_limiter;
 pub(crate) mod members;
 pub(crate) mod own_address;

@@ -29,6 +29,23 @@ pub(crate) async fn check_join(
     }
 }
 
+/// Checks the address of a new replica that has found no cluster at the other peers.
+///
+/// # Errors
+/// [`Error::Config`] if a member of any cluster responds there.
+pub(crate) async fn check_waiting(
+    peers: &PeerClients,
+    me: InstallationId,
+    address: &str,
+) -> Result<(), Error> {
+    let hello = peers.hello(address).await.ok();
+    let member = hello.filter(|hello| hello.replica != 0);
+    match member.and_then(|hello| other_member(&hello, &hello.cluster, me)) {
+        Some(other) => Err(taken("this new replica", address, other)),
+        None => Ok(()),
+    }
+}
+
 /// Checks the address of a member, if the cluster has another one for it.
 ///
 /// # Errors

@@ -10,7 +10,7 @@ use evermint_proto::replica::v1::admission_client::AdmissionClient;
 use evermint_proto::replica::v1::replica_client::ReplicaClient;
 use evermint_proto::replica::v1::{HelloRequest, HelloResponse};
 use evermint_seal::Keyring;
-use evermint_tls::{ClientConfigs, Connector};
+use evermint_tls::{ClientConfigs, ConnectFailure, Connector};
 use rustls::pki_types::ServerName;
 use tokio::runtime::Handle;
 use tonic::service::interceptor::InterceptedService;
@@ -147,7 +147,7 @@ impl PeerClients {
         let name = names.map(|names| names.for_replica(replica, Some(address)));
         let name = name.transpose()?.flatten();
         let _entered = self.runtime.enter();
-        let channel = channel(address, self.security.client(), name)?;
+        let channel = channel(address, connector(self.security.client(), name)?)?;
         let credentials = ProofSigner::new(&self.keyring, *me, replica);
         let client = ReplicaClient::with_interceptor(channel, credentials)
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
@@ -178,19 +178,52 @@ impl PeerClients {
         &self,
         address: &str,
     ) -> Result<AdmissionClient<Channel>, PeerError> {
+        let channel = channel(address, self.joining_connector(address)?)?;
+        Ok(AdmissionClient::new(channel))
+    }
+
+    /// The cause of an error of [`hello`](Self::hello), if the connection has failed.
+    pub(crate) async fn diagnose(
+        &self,
+        address: &str,
+        error: &PeerError,
+    ) -> Option<ConnectFailure> {
+        match error {
+            PeerError::Lookup(lookup) => Some(ConnectFailure::Lookup(lookup.clone())),
+            PeerError::Timeout => Some(ConnectFailure::Unreachable),
+            PeerError::Call(status) => match ConnectFailure::find(&**status) {
+                None => transport::diagnose(address, &self.joining_connector(address).ok()?).await,
+                known => known,
+            },
+            _ => None,
+        }
+    }
+
+    fn joining_connector(&self, address: &str) -> Result<Connector, PeerError> {
         let names = self.security.names().unwrap_or(CertificateNames::Hosts);
         let name = names.for_replica(ReplicaId(0), Some(address))?;
-        let channel = channel(address, self.security.joining_client(), name)?;
-        Ok(AdmissionClient::new(channel))
+        connector(self.security.joining_client(), name)
+    }
+
+    /// The authentication between replicas.
+    pub(crate) fn security(&self) -> &Security {
+        &self.security
+    }
+}
+
+fn connector(
+    configs: Option<ClientConfigs>,
+    name: Option<ServerName<'static>>,
+) -> Result<Connector, PeerError> {
+    match (configs, name) {
+        (Some(configs), Some(name)) => Ok(Connector::new(configs, name)),
+        (Some(_), None) => Err(PeerError::NoCertificate),
+        (None, _) => Ok(Connector::plain()),
     }
 }
 
 /// Returns a channel that connects when it is used.
-fn channel(
-    address: &str,
-    configs: Option<ClientConfigs>,
-    name: Option<ServerName<'static>>,
-) -> Result<Channel, PeerError> {
+fn channel(address: &str, connector: Connector) -> Result<Channel, PeerError> {
     // The connector does TLS, so tonic sees a plain connection.
     let endpoint = Endpoint::from_shared(format!("http://{address}"))
         .map_err(|cause| PeerError::InvalidAddress {
@@ -202,11 +235,6 @@ fn channel(
         .keep_alive_while_idle(true)
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW);
-    let connector = match (configs, name) {
-        (Some(configs), Some(name)) => Connector::new(configs, name),
-        (Some(_), None) => return Err(PeerError::NoCertificate),
-        (None, _) => Connector::plain(),
-    };
     Ok(transport::channel(endpoint, address, connector))
 }
 

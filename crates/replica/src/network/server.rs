@@ -121,6 +121,7 @@ pub(crate) fn serve(
         server = server.max_connection_age(age);
     }
     let tls = state.security.server();
+    let report = crate::network::security::handshake_logger(state.security.clone());
     let router = server.add_service(members).add_service(join_limiter);
 
     async move {
@@ -139,7 +140,6 @@ pub(crate) fn serve(
             };
             match tls {
                 Some(configs) => {
-                    let report = crate::network::security::handshake_logger();
                     let incoming = evermint_tls::incoming_reporting(incoming, configs, report);
                     let incoming = std::pin::pin!(incoming);
                     router

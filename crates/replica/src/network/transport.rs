@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use evermint_net::dns;
 use evermint_runtime::simulator;
-use evermint_tls::Connector;
+use evermint_tls::{ConnectFailure, Connector};
 use futures::future::join_all;
 use hyper_util::rt::TokioIo;
 use tonic::transport::server::TcpIncoming;
@@ -71,4 +71,13 @@ pub(crate) fn channel(endpoint: Endpoint, address: &str, connector: Connector) -
         let connecting = simulator.connect(&address);
         async { connecting.await.map(TokioIo::new) }
     }))
+}
+
+/// See [`Connector::diagnose`].
+pub(crate) async fn diagnose(address: &str, connector: &Connector) -> Option<ConnectFailure> {
+    if simulator().is_some() {
+        return None;
+    }
+    let uri = format!("http://{address}").parse().ok()?;
+    connector.diagnose(&uri).await
 }

@@ -11,7 +11,7 @@ use evermint_core::port::{Proposer, StateView};
 use evermint_core::secret::{DataKeyId, Secret};
 use evermint_core::state::State;
 use evermint_proto::replica::v1 as wire;
-use evermint_replica::{BootstrapConfig, BuiltInTls, Config, Node, PeerTlsFiles, Tls};
+use evermint_replica::{BootstrapConfig, BuiltInTls, Config, Error, Node, PeerTlsFiles, Tls};
 use evermint_seal::{Context, Kek, Keyring, generate_data_key};
 use evermint_tls::{Connector, client_config, provider};
 use rcgen::{CertificateParams, Issuer, KeyPair};
@@ -165,6 +165,46 @@ async fn replicas_join_by_a_token_each_and_a_used_or_foreign_one_lets_nobody_in(
     let id = good.id();
     assert_eq!(first.state().join_tokens[&id].used, None);
     assert_eq!(first.state().replicas.len(), 3);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replica_that_was_refused_for_its_kek_joins_with_the_right_one_and_the_same_token() {
+    let site = Site::new(Duration::from_secs(3_600));
+    let homes = [Home::new(), Home::new()];
+    let first = site.found(&homes[0]).await;
+    let token = join_token(&first).await;
+
+    let with_other_kek = Site::new(site.lifetime).joining(&homes[1], &first, &token);
+    let error = site.refused(with_other_kek).await;
+    assert!(error.starts_with("the cluster uses KEK"), "{error}");
+
+    // The refused replica closes its store and its port in the background.
+    let second = until("the replica joins", || async {
+        match Node::start(site.joining(&homes[1], &first, &token)).await {
+            Err(Error::InUse(_) | Error::Io { .. }) => None,
+            started => Some(started.unwrap()),
+        }
+    })
+    .await;
+    all_members([&first, &second]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_copied_address_of_the_only_member_is_refused() {
+    let site = Site::new(Duration::from_secs(3_600));
+    let homes = [Home::new(), Home::new()];
+    let first = site.found(&homes[0]).await;
+    let address = first.peer_address();
+
+    let copied = Config {
+        peer_address: Some(address.to_owned()),
+        peers: vec![address.to_owned(), homes[1].address.to_string()],
+        ..site.config(&homes[1], Some(join_token(&first).await))
+    };
+
+    let error = site.refused(copied).await;
+    let expected = format!("advertises {address}, which is the peer address of replica 1;");
+    assert!(error.contains(&expected), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

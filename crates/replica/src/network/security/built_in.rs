@@ -75,8 +75,7 @@ impl BuiltIn {
         identity: &DiskIdentity,
         date: ClusterDate,
     ) -> Result<Self, Error> {
-        let join_identity =
-            JoinIdentity::open(&config.data_dir, &config.keyring, identity.installation)?;
+        let join_identity = JoinIdentity::open(&config.data_dir, &config.keyring, identity)?;
         let certificate = self_signed(&join_identity.key).map_err(unusable)?;
         let placeholder = identity_of(certificate, None, &join_identity.key)?;
         let server = server_config(placeholder, ClientAuth::None)?;

@@ -3,16 +3,26 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use evermint_tls::ConnectFailure;
 use rustls::{AlertDescription, CertificateError};
 use tokio::time::Instant;
+
+use super::Security;
 
 /// Minimum time between two warnings. Anybody who can reach the peer port can cause them.
 const WARNING_GAP: Duration = Duration::from_secs(10);
 
 /// Returns a function that logs the handshakes at the peer port that fail because of a certificate.
-pub(crate) fn handshake_logger() -> impl FnMut(Option<SocketAddr>, &rustls::Error) {
+pub(crate) fn handshake_logger(
+    security: Security,
+) -> impl FnMut(Option<SocketAddr>, &rustls::Error) {
     let mut warned_at: Option<Instant> = None;
     move |client, error| {
+        // Until it has joined, a replica has a self-signed certificate, which members refuse.
+        if security.built_in().is_some() && security.names().is_none() {
+            return;
+        }
+
         let cause = match error {
             rustls::Error::InvalidCertificate(_) => {
                 format!("its certificate {}", certificate_problem(error))
@@ -37,6 +47,12 @@ pub(crate) fn handshake_logger() -> impl FnMut(Option<SocketAddr>, &rustls::Erro
 
 /// Why a replica refuses a certificate, as the end of a sentence whose subject is the certificate.
 pub(super) fn certificate_problem(error: &rustls::Error) -> String {
+    if let Some(dated @ (ConnectFailure::Expired(_) | ConnectFailure::NotYetValid(_))) =
+        ConnectFailure::find(error)
+    {
+        return format!("is not valid: {dated}");
+    }
+
     match error {
         rustls::Error::InvalidCertificate(
             CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. },

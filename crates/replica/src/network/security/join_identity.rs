@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::Error;
 use crate::storage::durable::{Damage, write_file};
+use crate::storage::identity::DiskIdentity;
 
 /// Name of the file in the data directory.
 const FILE: &str = "newcomer";
@@ -58,26 +59,29 @@ impl JoinIdentity {
     pub(crate) fn open(
         data_dir: &Path,
         keyring: &Arc<Keyring>,
-        installation: InstallationId,
+        identity: &DiskIdentity,
     ) -> Result<Self, Error> {
-        let path = data_dir.join(FILE);
+        let (path, installation) = (data_dir.join(FILE), identity.installation);
         let (key, admitted) = match std::fs::read(&path) {
             Ok(bytes) => {
                 let damaged = || Damage::new(FILE, "cannot be read");
                 let stored: StoredJoinKey = decode(&bytes).map_err(|_| damaged())?;
+                let has_joined = identity.member.is_some() || stored.admitted.is_some();
                 let ring = keyring.without_data_keys();
-                ring.load([(DATA_KEY, &stored.wrapped)])?;
-                let key = ring.open(&Context::JoinIdentity { installation }, &stored.key)?;
-                let key = KeyPair::try_from(&PrivatePkcs8KeyDer::from(key.expose()));
-                (key.map_err(|_| damaged())?, stored.admitted)
+                match ring.load([(DATA_KEY, &stored.wrapped)]) {
+                    // The first start had a wrong KEK. Without a certificate, the replica has
+                    // neither received data nor voted, so it loses nothing with this key.
+                    Err(evermint_seal::Error::WrongKek { .. }) if !has_joined => (new_key()?, None),
+                    loaded => {
+                        loaded?;
+                        let key =
+                            ring.open(&Context::JoinIdentity { installation }, &stored.key)?;
+                        let key = KeyPair::try_from(&PrivatePkcs8KeyDer::from(key.expose()));
+                        (key.map_err(|_| damaged())?, stored.admitted)
+                    }
+                }
             }
-            Err(e) if e.kind() == io::ErrorKind::NotFound => {
-                let key = KeyPair::generate();
-                (
-                    key.map_err(|e| Error::Config(format!("cannot generate a key: {e}")))?,
-                    None,
-                )
-            }
+            Err(e) if e.kind() == io::ErrorKind::NotFound => (new_key()?, None),
             Err(e) => return Err(Error::io(format!("read {}", path.display()))(e)),
         };
         Ok(Self {
@@ -112,6 +116,45 @@ impl JoinIdentity {
                 tracing::warn!(%error, "cannot remove {}", self.path.display());
             }
             _ => {}
+        }
+    }
+}
+
+fn new_key() -> Result<KeyPair, Error> {
+    KeyPair::generate().map_err(|e| Error::Config(format!("cannot generate a key: {e}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use evermint_seal::Kek;
+
+    use super::*;
+
+    #[test]
+    fn another_kek_replaces_the_key_only_if_the_replica_has_never_joined() {
+        let keyring = || Arc::new(Keyring::new(Kek::generate().unwrap()));
+        let certificate = JoinCertificate {
+            certificate: Vec::new(),
+            ca: Vec::new(),
+            ends: 0,
+        };
+
+        for (is_member, admitted, opens) in [
+            (false, None, true),
+            (false, Some(certificate), false),
+            (true, None, false),
+        ] {
+            let dir = tempfile::tempdir().unwrap();
+            let mut identity = DiskIdentity::new();
+            let mut first = JoinIdentity::open(dir.path(), &keyring(), &identity).unwrap();
+            first.admitted = admitted;
+            first.write().unwrap();
+            if is_member {
+                identity.member = Some(identity.first_replica());
+            }
+
+            let second = JoinIdentity::open(dir.path(), &keyring(), &identity);
+            assert_eq!(second.is_ok(), opens, "{is_member}, {:?}", first.admitted);
         }
     }
 }

@@ -42,6 +42,11 @@ impl ServerCertVerifier for PinnedCaVerifier {
         let Some(expected) = self.ca_digest else {
             return Ok(ServerCertVerified::assertion());
         };
+
+        // A member sends its CA. Any other server is no sign of a token from another cluster.
+        if others.is_empty() {
+            return Err(CertificateError::ApplicationVerificationFailure.into());
+        }
         let ca = others.iter().find(|other| sha256(other) == expected);
         let ca = ca.ok_or(CertificateError::UnknownIssuer)?;
         let mut roots = RootCertStore::empty();
