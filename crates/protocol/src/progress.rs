@@ -55,6 +55,10 @@ pub enum Impairment {
     /// counts for a majority.
     #[error("it cannot send to an issuer that other replicas reach")]
     CannotSend,
+    /// Its connections to other replicas still work, and it gets no new ones. It counts for a
+    /// majority as long as they last, because all certificates may expire together.
+    #[error("its peer certificate has expired")]
+    CertificateExpired,
 }
 
 impl Impairment {
@@ -69,12 +73,16 @@ impl Impairment {
             Self::JournalFails => "journal-fails",
             Self::LostData => "lost-data",
             Self::CannotSend => "cannot-send",
+            Self::CertificateExpired => "certificate-expired",
         }
     }
 
     /// Whether the replica counts as failed.
     pub fn is_failure(self) -> bool {
-        !matches!(self, Self::DiskCrawls | Self::CannotSend)
+        !matches!(
+            self,
+            Self::DiskCrawls | Self::CannotSend | Self::CertificateExpired
+        )
     }
 }
 
@@ -169,7 +177,13 @@ pub fn successor(
     }
 
     // The other voters must be able to form a majority without this one.
-    let works = |f: &Follower| f.answers && f.impairment.is_none_or(|i| !i.is_failure());
+    // A new leader needs new connections, which an expired certificate prevents. Only a leader
+    // that has failed loses nothing by trying.
+    let has_failed = own.is_some_and(Impairment::is_failure);
+    let works = |f: &Follower| match f.impairment {
+        Some(Impairment::CertificateExpired) => f.answers && has_failed,
+        impairment => f.answers && !impairment.is_some_and(Impairment::is_failure),
+    };
     if followers.values().filter(|f| works(f)).count() < majority {
         return None;
     }
@@ -193,7 +207,7 @@ pub fn is_quorum(voters: &[BTreeSet<ReplicaId>], replicas: &BTreeSet<ReplicaId>)
 
 #[cfg(test)]
 mod tests {
-    use super::Impairment::{Behind, DiskCrawls, DiskHangs};
+    use super::Impairment::{Behind, CertificateExpired, DiskCrawls, DiskHangs};
     use super::*;
 
     /// The verdict after syncs of these lengths in milliseconds.
@@ -260,6 +274,7 @@ mod tests {
         };
         let late = Follower { lag: 5, ..well };
         let slow = with(DiskCrawls);
+        let expired = with(CertificateExpired);
         for (own, followers, expected) in [
             (None, vec![well, well], None),
             (None, vec![mute, well], None),
@@ -272,6 +287,11 @@ mod tests {
             (Some(DiskHangs), vec![], None),
             (Some(DiskCrawls), vec![slow, late], Some(1)),
             (Some(DiskCrawls), vec![slow, slow], None),
+            (Some(CertificateExpired), vec![late, well], Some(1)),
+            (Some(CertificateExpired), vec![well, expired], None),
+            (Some(CertificateExpired), vec![expired, expired], None),
+            (Some(CertificateExpired), vec![well, down], None),
+            (Some(DiskHangs), vec![expired, well], Some(1)),
         ] {
             let known = (0..).map(ReplicaId).zip(followers).collect();
             let chosen = successor(own, &known);

@@ -509,8 +509,14 @@ impl Local {
             _ if self.journal_fails.load(Ordering::Relaxed) => Some(Impairment::JournalFails),
             _ if self.trust.has_lost_data() => Some(Impairment::LostData),
             _ if self.is_behind() => Some(Impairment::Behind),
+            _ if self.is_certificate_expired() => Some(Impairment::CertificateExpired),
             _ => disk,
         }
+    }
+
+    /// A replica without peers works with any certificate.
+    fn is_certificate_expired(&self) -> bool {
+        self.peers.security().has_expired() && self.views.state().replicas.len() > 1
     }
 
     pub(crate) fn contact_duration(&self) -> Duration {

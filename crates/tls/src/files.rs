@@ -60,6 +60,11 @@ impl ParsedFiles {
         )
     }
 
+    /// When the certificate expires, in Unix seconds.
+    pub fn expiry(&self) -> Option<i64> {
+        Some(evermint_files::validity(self.identity.cert.first()?)?.end)
+    }
+
     /// Writes the certificate and its intermediate certificates to `path`, without the key.
     ///
     /// # Errors

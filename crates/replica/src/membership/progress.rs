@@ -27,10 +27,10 @@ use crate::storage::probe;
 /// Interval between checks.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// How long a leader with a slow disk waits before it hands over the leadership. If the other disks
-/// became slow at the same time, they report it meanwhile, and the leader stays: with slow disks,
-/// an election might not complete.
-const CRAWL_WAIT: Duration = PROBE_INTERVAL.saturating_mul(2);
+/// How long a leader with a slow disk or an expired certificate waits before it hands over the
+/// leadership. If the others got the same problem at the same time, they report it meanwhile, and
+/// the leader stays: an election might not complete.
+const SHARED_PROBLEM_WAIT: Duration = PROBE_INTERVAL.saturating_mul(2);
 
 /// Probes the disk regularly, until the replica stops. Otherwise, an idle replica would not notice
 /// that its disk hangs.
@@ -72,8 +72,8 @@ pub(crate) async fn run(local: Arc<Local>) {
             (reported, since) = (impairment, local.clock.boot());
         }
 
-        let is_early = impairment == Some(Impairment::DiskCrawls)
-            && local.clock.boot().since(since) < CRAWL_WAIT;
+        let is_early = impairment.is_some_and(|impairment| !impairment.is_failure())
+            && local.clock.boot().since(since) < SHARED_PROBLEM_WAIT;
         local.batcher.set_full_disks(full_disks(&local));
 
         // A candidate that cannot store its vote, or that nobody can connect to, only delays the

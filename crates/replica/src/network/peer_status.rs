@@ -401,6 +401,7 @@ pub(crate) fn impairment_to_wire(impairment: Option<Impairment>) -> wire::Impair
         Some(Impairment::JournalFails) => wire::Impairment::JournalFails,
         Some(Impairment::LostData) => wire::Impairment::LostData,
         Some(Impairment::CannotSend) => wire::Impairment::CannotSend,
+        Some(Impairment::CertificateExpired) => wire::Impairment::CertificateExpired,
     }
 }
 
@@ -412,7 +413,9 @@ pub(crate) fn known_to_all(impairment: Impairment) -> Impairment {
             Impairment::DiskHangs
         }
         Impairment::LostData | Impairment::Behind => Impairment::Behind,
-        Impairment::CannotSend | Impairment::DiskCrawls => Impairment::DiskCrawls,
+        Impairment::CannotSend | Impairment::CertificateExpired | Impairment::DiskCrawls => {
+            Impairment::DiskCrawls
+        }
         Impairment::Unreachable => Impairment::Unreachable,
     }
 }
@@ -428,6 +431,7 @@ pub(crate) fn impairment_from_wire(impairment: wire::Impairment) -> Option<Impai
         wire::Impairment::JournalFails => Some(Impairment::JournalFails),
         wire::Impairment::LostData => Some(Impairment::LostData),
         wire::Impairment::CannotSend => Some(Impairment::CannotSend),
+        wire::Impairment::CertificateExpired => Some(Impairment::CertificateExpired),
     }
 }
 

@@ -3,7 +3,7 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use evermint_core::command::{AddSigningKey, Command, Proposal};
 use evermint_core::encoding::encode;
@@ -13,7 +13,7 @@ use evermint_core::secret::{DataKeyId, Sealed};
 use evermint_proto::replica::v1::admission_client::AdmissionClient;
 use evermint_proto::replica::v1::replica_client::ReplicaClient;
 use evermint_proto::replica::v1::{self as wire, HelloRequest};
-use evermint_replica::{Config, Node, PeerTlsFiles, Tls};
+use evermint_replica::{Config, Impairment, Node, PeerTlsFiles, Tls};
 use evermint_runtime::incidents::Incident;
 use evermint_seal::{Kek, Keyring};
 use evermint_tls::Connector;
@@ -22,6 +22,7 @@ use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, Server
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::sign::CertifiedKey;
 use rustls::{DigitallySignedStruct, Error, SignatureScheme};
+use tempfile::TempDir;
 use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpSocket;
 use tonic::Code;
@@ -335,6 +336,108 @@ async fn certificates_name_hosts_and_are_read_again_when_they_change() {
     })
     .await;
     write(&second, 1).await;
+}
+
+/// Three replicas with certificates from files, each in its own directory.
+async fn cluster_with_files(site: &Site) -> (Vec<(Home, Node)>, Vec<TempDir>) {
+    let (mut cluster, mut directories) = (Vec::<(Home, Node)>::new(), Vec::new());
+    for _ in 0..3 {
+        let (home, files) = (Home::new(), tempfile::tempdir().unwrap());
+        let mut config = Config {
+            tls: Some(site.write(files.path(), "127.0.0.1")),
+            ..home.config()
+        };
+        match cluster.first() {
+            Some((_, first)) => config.peers = vec![first.peer_address().to_owned()],
+            None => config.bootstrap = Some(bootstrap()),
+        }
+        cluster.push((home, start(config).await));
+        directories.push(files);
+    }
+    all_members(cluster.iter().map(|(_, node)| node)).await;
+    (cluster, directories)
+}
+
+/// Gives replicas certificates that expire at the same moment, and waits until all have noticed.
+async fn expire(site: &Site, replicas: &[(&Node, &TempDir)]) {
+    let is_expired = |node: &Node| node.impairment() == Some(Impairment::CertificateExpired);
+
+    // A replica ignores a file that has expired before it is read, which a busy machine can cause.
+    for lifetime in [6, 20, 60].map(Duration::from_secs) {
+        let mut params = CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
+        params.not_after = (SystemTime::now() + lifetime).into();
+        for (_, files) in replicas {
+            site.write_with(&site.authority, files.path(), &params);
+        }
+
+        let all_expired = until("the certificates expire", || async {
+            replicas
+                .iter()
+                .all(|(node, _)| is_expired(node))
+                .then_some(())
+        });
+        if tokio::time::timeout(lifetime * 3 / 2, all_expired)
+            .await
+            .is_ok()
+        {
+            return;
+        }
+    }
+    panic!("no replica reports its expired certificate");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_whose_certificate_has_expired_hands_over_and_recovers_with_a_new_one() {
+    let site = Site::new();
+    let (cluster, files) = cluster_with_files(&site).await;
+    let place = leader(&cluster).await;
+    let (expired, other) = (&cluster[place].1, &cluster[(place + 1) % 3].1);
+
+    expire(&site, &[(expired, &files[place])]).await;
+
+    until("another replica leads", || async {
+        let leader = other.status().await.leader;
+        leader.filter(|leader| *leader != expired.identity().0)
+    })
+    .await;
+    write(other, 1).await;
+
+    site.write(files[place].path(), "127.0.0.1");
+    until("the replica has recovered", || async {
+        (expired.impairment().is_none() && has(expired, 1)).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn replicas_whose_certificates_expire_together_still_want_traffic() {
+    let site = Site::new();
+    let (cluster, files) = cluster_with_files(&site).await;
+    let replicas = Vec::from_iter(cluster.iter().map(|(_, node)| node).zip(&files));
+    until("all replicas want traffic", || async {
+        replicas
+            .iter()
+            .all(|(node, _)| node.wants_traffic())
+            .then_some(())
+    })
+    .await;
+
+    expire(&site, &replicas).await;
+
+    for (node, _) in &replicas {
+        assert!(node.wants_traffic());
+    }
+    for (_, files) in &replicas {
+        site.write(files.path(), "127.0.0.1");
+    }
+    until("all replicas have recovered", || async {
+        let mut nodes = replicas.iter();
+        nodes
+            .all(|(node, _)| node.impairment().is_none())
+            .then_some(())
+    })
+    .await;
+    write(replicas[0].0, 1).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

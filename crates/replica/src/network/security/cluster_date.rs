@@ -53,6 +53,13 @@ impl ClusterDate {
         by_cluster.max(SystemTime::now())
     }
 
+    /// Whether a time in Unix seconds has passed by the cluster's date, which one wrong clock does
+    /// not change.
+    pub(super) fn has_passed(&self, seconds: i64) -> bool {
+        self.since_epoch()
+            .is_some_and(|date| date.as_secs().cast_signed() > seconds)
+    }
+
     /// The configurations of mutual TLS with the peers whose certificates one of the `roots` has
     /// signed.
     pub(super) fn tls_configs(

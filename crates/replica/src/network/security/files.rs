@@ -24,6 +24,9 @@ pub(crate) struct Watched {
     pub(crate) names: CertificateNames,
     /// Hosts whose replicas may join.
     allowed: Arc<[String]>,
+    /// The expiry of the certificate in use, in Unix seconds.
+    expiry: watch::Receiver<Option<i64>>,
+    date: ClusterDate,
 }
 
 impl Watched {
@@ -52,11 +55,14 @@ impl Watched {
 
         let (server_sender, server) = watch::channel(server);
         let (client_sender, client) = watch::channel(client);
+        let (expiry_sender, expiry) = watch::channel(material.expiry());
+        let reload_date = date.clone();
         tokio::spawn(async move {
-            let take = |material: &ParsedFiles| match configs(material, &date) {
+            let take = |material: &ParsedFiles| match configs(material, &reload_date) {
                 Ok((server, client)) => {
                     server_sender.send_replace(server);
                     client_sender.send_replace(client);
+                    expiry_sender.send_replace(material.expiry());
                     acceptance.remember(material);
                 }
                 Err(error) => tracing::warn!(%error, "changed certificate files cannot be used"),
@@ -73,7 +79,14 @@ impl Watched {
             client,
             names,
             allowed: config.peers.iter().chain(&tls.allow).cloned().collect(),
+            expiry,
+            date,
         })
+    }
+
+    pub(super) fn has_expired(&self) -> bool {
+        let expiry = *self.expiry.borrow();
+        expiry.is_some_and(|expiry| self.date.has_passed(expiry))
     }
 
     /// Checks that a replica at `address` may join: its host has to be listed, or to be the host of

@@ -104,6 +104,11 @@ impl Security {
         }
     }
 
+    /// Whether peers refuse this replica's certificate as expired. A built-in one is renewed in time.
+    pub(crate) fn has_expired(&self) -> bool {
+        matches!(self, Self::Files(files) if files.has_expired())
+    }
+
     /// The kind of names in certificates.
     pub(crate) fn names(&self) -> Option<CertificateNames> {
         match self {
