@@ -1,108 +1,109 @@
-//! Checks that two builds of `apply` write the same bytes, as replicas of two releases must.
+//! Checks that this build and the previous release apply a log to the same bytes, as replicas of
+//! two releases must. Run it with `.ci/full replay`.
 //!
-//! One build records the logs of simulation runs, with a digest of each entry's effect. The other
-//! build applies the same logs, and has to get the same digests:
+//! This build makes logs at each feature level that the release knows, and keeps a digest of each
+//! step's answer and writes. The release then applies the same logs, and has to get the same
+//! digests. There are two kinds of log:
+//! - A [walk] has random commands of every kind.
+//! - A run of the protocol simulation has the order of a real cluster, and [probes] branch off it.
 //!
-//! ```sh
-//! LOGS=/tmp/logs SEEDS=2000 cargo test -p evermint-sim --test replay -- --nocapture record  # old
-//! LOGS=/tmp/logs cargo test -p evermint-sim --test replay -- --nocapture compare            # new
-//! ```
-//!
-//! `record` skips the seeds that already have a file, so an interrupted run can be continued.
+//! `RELEASE_DIGESTS` is the release's build of `examples/digests`. `SEEDS` is the number of logs of
+//! each kind, and `FIRST_SEED` the first one.
 
 #![allow(
     clippy::print_stdout,
     reason = "the tests report how much they have compared"
 )]
 
-mod digest;
+mod coverage;
 mod probes;
+mod recording;
+#[path = "../../examples/digests/step.rs"]
+mod step;
+mod walk;
 
-use std::collections::BTreeMap;
-use std::path::PathBuf;
-use std::{env, fs};
+use std::env;
+use std::io::Write;
+use std::process::{Command, Stdio};
 
-use evermint_core::command::Proposal;
-use evermint_core::encoding;
-use evermint_core::time::UnixMs;
+use evermint_core::encoding::{decode, encode};
 use evermint_core::version::FEATURE_LEVEL;
-use evermint_sim::{Config, World};
 
-use crate::digest::Replayer;
+use crate::coverage::Coverage;
+use crate::recording::Recording;
 
-/// The contents of a file: the seed, and each entry with the digest of its effect.
-type Recording = (u64, Vec<(UnixMs, Proposal, u64)>);
+/// Enough walks for each level to apply every command.
+const SEEDS_PER_LEVEL: u64 = 10;
 
-fn directory() -> PathBuf {
-    let directory = env::var_os("LOGS").expect("LOGS names the directory of the recordings");
-    PathBuf::from(directory)
+#[test]
+fn the_release_applies_every_command_at_every_level_alike() {
+    let (coverage, newest) = compare("walks", walk::record);
+
+    // The release has yet to learn the later levels, but the next comparison needs their commands.
+    let mut later = Coverage::default();
+    for level in newest + 1..=FEATURE_LEVEL {
+        for seed in 0..SEEDS_PER_LEVEL {
+            walk::record(seed, level, FEATURE_LEVEL, &mut later);
+        }
+    }
+
+    let mut gaps = coverage.gaps(1..=newest);
+    gaps.extend(later.gaps(newest + 1..=FEATURE_LEVEL));
+    assert!(
+        gaps.is_empty(),
+        "no walk has applied these commands with an effect; add them to tests/replay/walk, or \
+         raise SEEDS if they are there: {gaps:#?}"
+    );
 }
 
 #[test]
-fn record() {
-    let seeds = env::var("SEEDS").expect("SEEDS is the number of runs");
-    let directory = directory();
-    fs::create_dir_all(&directory).expect("the directory can be created");
-
-    for seed in 0..seeds.parse().expect("SEEDS is a number") {
-        let path = directory.join(format!("{seed:05}.log"));
-        if path.exists() {
-            continue;
-        }
-
-        let level = 1 + (seed % u64::from(FEATURE_LEVEL)) as u32;
-        let log = World::new(Config::at_level(seed, level), None).into_log();
-
-        let mut replayer = Replayer::new(seed);
-        let mut entries = Vec::new();
-        for (at, proposal) in log {
-            let digest = replayer.apply(&proposal, at);
-            entries.push((at, proposal, digest));
-        }
-
-        // Renaming keeps an interrupted run from leaving half a recording.
-        let recording: Recording = (seed, entries);
-        let partial = path.with_extension("partial");
-        fs::write(&partial, encoding::encode(&recording)).expect("the file can be written");
-        fs::rename(partial, path).expect("the file can be renamed");
-    }
+fn the_release_applies_the_logs_of_the_simulation_alike() {
+    compare("simulation runs", probes::record);
 }
 
-#[test]
-fn compare() {
-    let mut paths: Vec<_> = fs::read_dir(directory())
-        .expect("the directory exists")
-        .map(|file| file.expect("the directory can be listed").path())
-        .filter(|path| path.extension().is_some_and(|extension| extension == "log"))
-        .collect();
-    paths.sort();
-    assert!(!paths.is_empty(), "there are no recordings");
+/// Compares the logs that `record` makes from a seed, a first level and a highest level. Returns
+/// what they have covered, and the newest level of the release.
+fn compare(kind: &str, record: fn(u64, u32, u32, &mut Coverage) -> Recording) -> (Coverage, u32) {
+    let newest: u32 = decode(&run_release("level", &[])).expect("the release writes its level");
+    let first = number("FIRST_SEED").unwrap_or(0);
+    let seeds = number("SEEDS").unwrap_or(SEEDS_PER_LEVEL * u64::from(newest));
 
-    let mut entries_by_level = BTreeMap::<u32, u64>::new();
-    let mut outcomes = BTreeMap::<String, u64>::new();
-    for path in &paths {
-        let bytes = fs::read(path).expect("the file can be read");
-        let (seed, entries): Recording = encoding::decode(&bytes).expect("it is a recording");
+    let mut coverage = Coverage::default();
+    for seed in first..first + seeds {
+        let level = 1 + (seed % u64::from(newest)) as u32;
+        let recording = record(seed, level, newest, &mut coverage);
 
-        let mut replayer = Replayer::new(seed);
-        for (index, (at, proposal, recorded)) in entries.iter().enumerate() {
-            *entries_by_level.entry(replayer.level()).or_default() += 1;
-            assert!(
-                replayer.apply(proposal, *at) == *recorded,
-                "seed {seed} differs at entry {index}, at level {}, in one of these commands: {:#?}",
-                replayer.level(),
-                replayer.last_commands
-            );
-        }
-
-        for (outcome, count) in replayer.outcomes {
-            *outcomes.entry(outcome).or_default() += count;
+        let output = run_release("digests", &encode(&recording.log));
+        let digests: Vec<u64> = decode(&output).expect("the release writes digests");
+        if let Some(difference) = recording.first_difference(&digests) {
+            panic!("{kind}: seed {seed} differs from the release in {difference}");
         }
     }
 
-    for (outcome, count) in outcomes {
-        println!("{count:>10}  {outcome}");
-    }
-    println!("{} logs without a difference", paths.len());
-    println!("entries by feature level: {entries_by_level:?}");
+    println!("{seeds} {kind} without a difference\n{coverage}");
+    (coverage, newest)
+}
+
+/// Runs the release's program, and returns its output.
+fn run_release(argument: &str, input: &[u8]) -> Vec<u8> {
+    let program = env::var_os("RELEASE_DIGESTS").expect("`.ci/full replay` sets RELEASE_DIGESTS");
+    let mut child = Command::new(program)
+        .arg(argument)
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .spawn()
+        .expect("RELEASE_DIGESTS names a program");
+
+    let mut stdin = child.stdin.take().expect("it is piped");
+    stdin.write_all(input).expect("the release reads the log");
+    drop(stdin);
+
+    let output = child.wait_with_output().expect("the release runs");
+    assert!(output.status.success(), "the release cannot read the log");
+    output.stdout
+}
+
+fn number(variable: &str) -> Option<u64> {
+    let text = env::var(variable).ok()?;
+    Some(text.parse().expect("the variable is a number"))
 }

@@ -1,4 +1,5 @@
-//! Makes *probes*: short sequences of commands that branch off a recorded log.
+//! Records a run of the protocol simulation, with *probes*: short sequences of commands that branch
+//! off its log.
 //!
 //! In a simulation run, almost every ticket ends once and in time. Probes end tickets in every
 //! other way too: twice, late, with wrong outputs, or after their refresh was replaced or deleted.
@@ -12,23 +13,47 @@ use evermint_core::command::{
 use evermint_core::credential::Credential;
 use evermint_core::id::{CredentialId, RequestId, TicketId};
 use evermint_core::mint::{Failure, FailureClass, FailureKind, SealedMint};
-use evermint_core::secret::{DataKeyId, Sealed};
 use evermint_core::spent::REFRESH_TOKEN;
 use evermint_core::state::State;
 use evermint_sim::rng::SeededRng;
+use evermint_sim::{Config, World};
+
+use crate::coverage::Coverage;
+use crate::recording::Recording;
+use crate::walk::secret;
 
 /// The number of sequences after each command about a ticket.
 const SEQUENCES: usize = 2;
 
+/// Records a run that starts at `level`, until it ends or passes the `newest` level.
+pub(crate) fn record(seed: u64, level: u32, newest: u32, coverage: &mut Coverage) -> Recording {
+    let mut recording = Recording::default();
+    let mut probes = Probes::new(seed);
+
+    for (at, proposal) in World::new(Config::at_level(seed, level), None).into_log() {
+        let command = proposal.command.clone();
+        if matches!(&command, Command::RaiseFeatureLevel(raise) if raise.level > newest) {
+            break;
+        }
+
+        recording.push((at, Some(proposal)), coverage);
+        for sequence in probes.after(&command, &recording.state) {
+            let steps = sequence.into_iter().map(|probe| (at, Some(probe)));
+            recording.branch(steps.collect(), coverage);
+        }
+    }
+    recording
+}
+
 /// The source of the probes for one log. The same seed and log always give the same probes.
-pub(crate) struct Probes {
+struct Probes {
     rng: SeededRng,
     /// The tickets that the log has requested for each credential, the oldest first.
     tickets: BTreeMap<CredentialId, Vec<TicketId>>,
 }
 
 impl Probes {
-    pub(crate) fn new(seed: u64) -> Self {
+    fn new(seed: u64) -> Self {
         Self {
             rng: SeededRng::new(seed, 90),
             tickets: BTreeMap::new(),
@@ -36,7 +61,7 @@ impl Probes {
     }
 
     /// The sequences to try in `state`, which is the result of `command`.
-    pub(crate) fn after(&mut self, command: &Command, state: &State) -> Vec<Vec<Proposal>> {
+    fn after(&mut self, command: &Command, state: &State) -> Vec<Vec<Proposal>> {
         let id = match command {
             Command::GrantTicket(GrantTicket {
                 credential, ticket, ..
@@ -178,13 +203,5 @@ impl Probes {
             _ => {}
         }
         mint
-    }
-}
-
-fn secret() -> Sealed {
-    Sealed {
-        key: DataKeyId(1),
-        nonce: [0; 12],
-        ciphertext: b"probe".to_vec(),
     }
 }
