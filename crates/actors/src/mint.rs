@@ -130,7 +130,7 @@ fn is_untried(credential: &Credential) -> bool {
         && credential
             .refresh
             .iter()
-            .all(|refresh| refresh.failures == 0)
+            .all(|refresh| refresh.failures() == 0)
 }
 
 /// Whether the next mint tests a new grant.
@@ -145,7 +145,7 @@ fn is_trial_next(credential: &Credential) -> bool {
 /// then need not wait for the circuit breaker.
 pub(crate) fn is_attended(credential: &Credential) -> bool {
     credential.next_mint().is_some_and(|(refresh, _, reason)| {
-        let is_new_login = refresh.is_logging_in() && refresh.failures == 0;
+        let is_new_login = refresh.is_logging_in() && refresh.failures() == 0;
 
         is_trial_next(credential) || is_new_login || reason == Reason::Rotate
     })

@@ -7,7 +7,7 @@
 //! state on every replica and in every simulation.
 //!
 //! Start reading at [`state::State`] (the replicated data), [`apply::apply`] (its changes) and
-//! [`invariant`] (the rules for every step). [`refresh`] calculates due times, [`placement`] the
+//! [`invariant`] (the rules for every step). [`schedule`] decides due times, [`placement`] the
 //! owners of credentials, and [`bundle`] the data for sandboxes. [`profile`] describes provider
 //! types. [`port`] contains the traits that other crates implement.
 
@@ -36,8 +36,8 @@ pub use objects::{
 pub use rules::{
     amendment, backoff, bundle, change, client_secrets, clock_changes, derived, destinations,
     doubt, environment, failover, forwarding, invariant, lineage, material_expiry, placement,
-    priority, refresh, refused_key, refused_token, renewal, requester, shared_grant, spent,
-    superseded, tickets,
+    priority, refresh, refused_key, refused_token, renewal, requester, schedule, shared_grant,
+    spent, superseded, tickets,
 };
 pub use stored::{encoding, legacy_causes, record, stored_changes, version};
 pub use values::{

@@ -71,7 +71,7 @@ impl Results {
                 overlaps: overlaps.iter().filter(|o| o.of == client).count(),
                 reused: history.of(client).filter(|r| r.reuse).count(),
                 idle: credential.is_some_and(|c| c.phase == Phase::Idle),
-                status: refresh.map_or("missing", |r| r.health.verdict.as_str()),
+                status: refresh.map_or("missing", |r| r.health().verdict.as_str()),
             }
         });
         let rows = rows.collect();

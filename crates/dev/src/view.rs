@@ -231,7 +231,7 @@ fn credentials(state: &State, now_ms: u64) -> BTreeMap<String, CredentialLine> {
         let (refresh, value) = (credential.refresh.as_ref(), credential.value.as_ref());
         let line = CredentialLine {
             status: credential.verdict(now).as_str(),
-            cause: refresh.map_or_else(String::new, |r| r.health.cause.clone()),
+            cause: refresh.map_or_else(String::new, |r| r.health().cause.clone()),
             generation: credential.generation.0,
             minted_by: minted_by(state, &credential.id),
             expires_at_ms: value.and_then(|v| v.expires_at).map(|at| at.0),

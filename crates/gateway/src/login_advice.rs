@@ -108,7 +108,7 @@ pub(crate) fn advice_for_programs(
         return credential.value.is_none().then(see_explanation);
     };
 
-    let health = &refresh.health;
+    let health = refresh.health();
     let strategy = refresh.config.strategy;
     if health.cause.is_empty() {
         return None;

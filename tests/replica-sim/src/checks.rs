@@ -441,7 +441,7 @@ impl World {
             // The retry of a mint in doubt deliberately waits until the token is about to expire.
             let may_wait = with_parent(&state, credential)
                 .flat_map(|credential| &credential.refresh)
-                .any(|r| r.lost.is_some() || r.health.is_final || r.refused_since().is_some());
+                .any(|r| r.lost.is_some() || r.health().is_final || r.refused_since().is_some());
             if is_expired
                 && !may_wait
                 && is_refreshed_ahead(credential)
@@ -449,7 +449,8 @@ impl World {
             {
                 let details = format!(
                     "the token of grant {} has expired: {}",
-                    credential.id.provider.0, refresh.health.cause
+                    credential.id.provider.0,
+                    refresh.health().cause
                 );
                 if !self.checks.excuses.excuse_outage("failover") {
                     violated("failover", details);
@@ -509,7 +510,7 @@ impl World {
                 && credential
                     .refresh
                     .iter()
-                    .all(|refresh| refresh.failures == 0)
+                    .all(|refresh| refresh.failures() == 0)
                 && credential.open_ticket().is_none();
             if !is_fresh && !is_lost && !credential.is_unused() && !credential.is_template() {
                 return Err(format!(

@@ -551,7 +551,7 @@ impl World {
             let has_ended = rejected.is_some_and(|token| self.spoiled.contains(&token.family));
             // A reusable token is retried forever, so a dead grant never becomes final.
             let is_dead =
-                refresh.health.is_final || (rejected.is_some() && refresh.is_grant_refused());
+                refresh.health().is_final || (rejected.is_some() && refresh.is_grant_refused());
             let minted = c.generation.0 > 0 && c.touched > before && !has_ended;
             !is_dead && !minted && derived::blocking_parent(state, c).is_none()
         };
@@ -565,7 +565,7 @@ impl World {
         let Some(refresh) = &credential.refresh else {
             return;
         };
-        let (verdict, is_final) = (refresh.health.verdict, refresh.health.is_final);
+        let (verdict, is_final) = (refresh.health().verdict, refresh.health().is_final);
         if refresh.config.strategy != Strategy::OAuth2RefreshToken {
             if is_final {
                 self.broken("liveness", format!("stopped without cause: {credential:?}"));
@@ -602,7 +602,7 @@ impl World {
         let mut tickets = tickets.filter(|(_, g)| g.credential == credential.id);
         let named = tickets.any(|(ticket, _)| {
             let lost = format!("an earlier mint was lost: mint {ticket}");
-            refresh.health.cause.contains(&lost)
+            refresh.health().cause.contains(&lost)
         });
         if verdict != Verdict::NeedsReauthorization || !named {
             self.broken(

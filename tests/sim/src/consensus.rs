@@ -11,6 +11,8 @@ use evermint_core::command::{
     DeleteRefresh, Done, ExpireTicket, FailMint, GrantTicket, MintEarly, Proposal,
     RaiseFeatureLevel, RegisterReplica, RemoveReplica, ReplaceMaterial, RotateCredential,
 };
+use evermint_core::credential::Refresh;
+use evermint_core::encoding::{decode, encode};
 use evermint_core::id::RequestId;
 use evermint_core::record::Key;
 use evermint_core::state::State;
@@ -196,9 +198,19 @@ pub(crate) fn apply_entry(
         && let Some(known) = state.credentials.get_mut(credential)
         && let Some(refresh) = &mut Arc::make_mut(known).refresh
     {
-        refresh.early_from = UnixMs(0);
+        *refresh = without_early_limit(refresh);
     }
     (answer, touched)
+}
+
+/// Only `apply` can write the schedule of a refresh, so this edits its stored form.
+fn without_early_limit(refresh: &Refresh) -> Refresh {
+    let field = |at: UnixMs| [encode(&"early_from"), encode(&at)].concat();
+    let (mut bytes, old) = (encode(refresh), field(refresh.early_from()));
+    let start = bytes.windows(old.len()).position(|part| part == old);
+    let start = start.expect("a refresh has this field");
+    bytes.splice(start..start + old.len(), field(UnixMs(0)));
+    decode(&bytes).expect("only a number has changed")
 }
 
 impl World {

@@ -306,7 +306,7 @@ async fn a_mint_that_lacks_an_output_fails_as_a_whole() {
     w.configure_with(1, &[("secret", "SECRET"), (MISSING, "MORE")]);
     let tree = w.tree().await;
     w.until("a failure", &id, |c| {
-        c.refresh.as_ref().is_some_and(|r| r.failures == 1)
+        c.refresh.as_ref().is_some_and(|r| r.failures() == 1)
     })
     .await;
     let credential = w.cluster.state().credentials[&id].clone();
@@ -314,7 +314,7 @@ async fn a_mint_that_lacks_an_output_fails_as_a_whole() {
         (credential.value.clone(), credential.generation.0),
         (None, 0)
     );
-    let health = &credential.refresh.as_ref().unwrap().health;
+    let health = credential.refresh.as_ref().unwrap().health();
     assert_eq!(
         health.cause,
         "the issuer's response does not contain missing"
@@ -462,7 +462,7 @@ async fn a_failure_in_passing_is_retried_and_a_final_one_is_not() {
     ]);
     let id = w.grant(1);
     let tree = w.tree().await;
-    let verdict = |v| move |c: &Credential| c.refresh.as_ref().unwrap().health.verdict == v;
+    let verdict = |v| move |c: &Credential| c.refresh.as_ref().unwrap().health().verdict == v;
     w.until("retrying", &id, verdict(Verdict::Retrying)).await;
     w.until("stopped", &id, verdict(Verdict::NeedsReauthorization))
         .await;

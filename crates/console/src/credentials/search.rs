@@ -126,7 +126,10 @@ impl Filter {
             problems += usize::from(kind == StateKind::Problems);
             if !words.is_empty() {
                 let (name, key) = (&provider.name, &credential.id.key);
-                let cause = credential.refresh.as_ref().map_or("", |r| &r.health.cause);
+                let cause = credential
+                    .refresh
+                    .as_ref()
+                    .map_or("", |r| &r.health().cause);
                 let text = format!("{workspace}/{name}/{key} {verdict} {cause}").to_lowercase();
                 if !words.iter().all(|word| text.contains(word)) {
                     continue;
@@ -226,7 +229,7 @@ impl Match<'_> {
             provider: provider.name.to_string(),
             key: credential.id.key.to_string(),
             state: state_of(credential, now),
-            cause: refresh.map_or_else(String::new, |refresh| refresh.health.cause.clone()),
+            cause: refresh.map_or_else(String::new, |refresh| refresh.health().cause.clone()),
             expires: when(self.end),
             lifetime_bar: lifetime_bar(credential, now),
             last_mint: when(refresh.and_then(|refresh| refresh.last_mint_at)),

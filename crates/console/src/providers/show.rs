@@ -98,7 +98,10 @@ pub(super) async fn one(visit: Visit) -> Result<Response, Refusal> {
             .map(|end| dates.when(state.date(end).0))
             .unwrap_or_default();
         let link = history_link(&visit.workspace, name, key);
-        let cause = credential.refresh.as_ref().map(|r| r.health.cause.clone());
+        let cause = credential
+            .refresh
+            .as_ref()
+            .map(|r| r.health().cause.clone());
         let listed = provider.credentials.iter().find(|listed| listed.key == key);
         let destinations = listed.map(destinations).unwrap_or_default();
         let mut row = Row::new(

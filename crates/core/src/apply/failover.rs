@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use super::Tx;
 use crate::command::{CommitMint, Done, FailMint, Outcome, PassCredential};
-use crate::credential::{Credential, Phase, Reason, Refresh};
+use crate::credential::{Credential, Phase, Refresh};
 use crate::failover::{self, FailedAttempt};
 use crate::id::{CredentialId, ReplicaId, TicketId};
 use crate::mint::{Failure, FailureClass};
@@ -18,21 +18,6 @@ use crate::version::Feature;
 /// If the current token expires within this time, the credential moves after a single failed
 /// connection, because a second timeout could outlast the token.
 const URGENT_TIME_LEFT: Duration = Duration::from_secs(30);
-
-/// The defaults of a replica's circuit breaker: the failures that open it, and its longest pause in
-/// multiples of the backoff base.
-const BREAKER_FAILURES: u32 = 5;
-const BREAKER_PAUSE_MAX: u64 = 30;
-
-/// Where a credential is tried after a failed mint. In a *round*, each replica tries it once.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum NextReplica {
-    Same,
-    /// Another one, in the first round.
-    Untried,
-    /// Another one, in a later round.
-    TriedBefore,
-}
 
 impl Tx<'_> {
     /// Commits a mint, and notes which replica succeeded if the credential has been failing over.
@@ -118,23 +103,20 @@ impl Tx<'_> {
             is_blocked: self.is_blocked(&credential, replica, failure.class),
         };
         let is_repeated = credential.note_failure(replica, attempt);
-        let next = if is_repeated || self.is_one_failure_enough(&credential, failure.class) {
-            self.move_on(&mut credential, replica)
-        } else {
-            NextReplica::Same
-        };
+        let must_move = is_repeated || self.is_one_failure_enough(&credential, failure.class);
+        let has_moved = must_move && credential.pass_on(self.state, replica, now);
 
-        if let Some(refresh) = &mut credential.refresh
-            && refresh.failures > 0
-        {
-            if next == NextReplica::Untried && failure.class == FailureClass::Unsent {
-                // The issuer has seen no request, so the next replica need not wait out this one's
-                // backoff.
-                let soon = now + Duration::from_millis(self.settings().backoff_base_ms);
-                refresh.due_at = refresh.due_at.min(soon);
-            } else if !failure.class.is_refusal() {
-                self.keep_breaker_pace(refresh);
-            }
+        // In a *round*, each replica tries the credential once.
+        let is_first_round = credential
+            .failover
+            .iter()
+            .all(|f| f.next_round_at.is_none());
+        if let Some(refresh) = &mut credential.refresh {
+            let is_untried = has_moved && is_first_round;
+            refresh.set_schedule(
+                self.scheduler(refresh)
+                    .after_failover(failure.class, is_untried),
+            );
         }
         self.put_credential(credential);
     }
@@ -161,38 +143,6 @@ impl Tx<'_> {
             }
             _ => false,
         }
-    }
-
-    /// Passes a credential on from `replica`, if another one can take it.
-    fn move_on(&self, credential: &mut Credential, replica: ReplicaId) -> NextReplica {
-        if !credential.pass_on(self.state, replica, self.stamp.at) {
-            return NextReplica::Same;
-        }
-        match &credential.failover {
-            Some(failover) if failover.next_round_at.is_some() => NextReplica::TriedBefore,
-            _ => NextReplica::Untried,
-        }
-    }
-
-    /// Delays a retry as a single circuit breaker would. Each replica has its own breaker, so an
-    /// issuer that is down would otherwise get more requests from a credential that moves than from
-    /// one that stays (G16).
-    fn keep_breaker_pace(&self, refresh: &mut Refresh) {
-        // An operator waits for a rotation, and the retry of a lost mint has to stay within the
-        // issuer's grace period.
-        let is_timed = refresh.due_reason == Reason::Rotate || refresh.lost.is_some();
-        if refresh.failures < BREAKER_FAILURES || is_timed {
-            return;
-        }
-
-        let settings = self.settings();
-        let bases = 2_u64
-            .saturating_pow(refresh.failures - BREAKER_FAILURES + 1)
-            .min(BREAKER_PAUSE_MAX);
-        let pause_ms = (settings.backoff_base_ms * bases).min(settings.backoff_cap_ms);
-        refresh.due_at = refresh
-            .due_at
-            .max(self.stamp.at + Duration::from_millis(pause_ms));
     }
 
     /// Whether the same request could succeed from another replica.

@@ -37,11 +37,12 @@ use self::refresh::change::Testing;
 use self::rollback::Savepoint;
 use crate::audit::Origin;
 use crate::command::{Answer, Command, Done, Kind, Outcome, Proposal, Refusal};
-use crate::credential::{Credential, Value};
+use crate::credential::{Credential, Refresh, Value};
 use crate::id::{CredentialId, Position, ProviderId, RequestId};
 use crate::involved::Involved;
 use crate::provider::{Provider, Sandbox};
 use crate::record::Key;
+use crate::schedule::Scheduler;
 use crate::settings::Settings;
 use crate::state::{ANSWERS_MAX, State};
 use crate::time::{CalendarMs, Stamp, UnixMs};
@@ -365,6 +366,11 @@ impl Tx<'_> {
 
     fn settings(&self) -> Settings {
         self.state.settings()
+    }
+
+    /// Decides the schedule of `refresh` after this command.
+    fn scheduler<'s>(&'s self, refresh: &'s Refresh) -> Scheduler<'s> {
+        Scheduler::new(self.state, refresh, self.stamp.at)
     }
 
     /// The real time of this command, for records of what happened.

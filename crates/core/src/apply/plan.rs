@@ -17,13 +17,12 @@ use std::collections::BTreeSet;
 use super::provider::check_count;
 use super::refresh::change::Testing;
 use super::{Tx, check_version};
-use crate::change::NO_LOGIN;
 use crate::command::{ApplyPlan, Command, Done, Kind, Outcome, Refusal, RenameProvider, Waiting};
-use crate::credential::{Credential, Verdict};
+use crate::credential::Credential;
 use crate::id::{CredentialId, Position};
 use crate::involved::Involved;
-use crate::mint::FailureKind;
 use crate::record::Key;
+use crate::schedule::Obstacle;
 use crate::spent::{Fingerprint, RETIRED_FOR, RETIRED_MAX, RetiredTokens};
 use crate::version::Feature;
 
@@ -104,11 +103,7 @@ impl Tx<'_> {
         for id in &plan.without_login {
             let mut credential = self.credential(id)?;
             let refresh = credential.refresh.as_mut().ok_or(Refusal::NoRefresh)?;
-            let remedy = "log in with `evermint provider login`".to_owned();
-            refresh.health =
-                self.health(Verdict::NeedsReauthorization, NO_LOGIN.to_owned(), remedy);
-            refresh.health.is_final = true;
-            refresh.health.kind = self.storable(FailureKind::NoLogin);
+            refresh.set_schedule(self.scheduler(refresh).after_obstacle(Obstacle::NoLogin));
             self.put_credential(credential);
         }
         Ok(done)

@@ -9,23 +9,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
 
 use super::{Tx, changed, check_version};
 use crate::command::{
     Command, ConfigureRefresh, CreateProvider, DeleteProvider, DetachProvider, Done, Kind,
     NewRefresh, Outcome, Refusal, SetServers, StaticValue, UpdateProvider,
 };
-use crate::credential::{Credential, Health, Phase, Reason, Value, Verdict};
+use crate::credential::{Credential, Phase, Value};
 use crate::id::{Attempt, CredentialId, CredentialKey, Generation};
 use crate::involved::Involved;
 use crate::kind::ProviderKind;
-use crate::mint::FailureKind;
 use crate::placement::shard_of;
 use crate::provider::{Provider, limit};
 use crate::record::Key;
-use crate::refresh;
-use crate::time::millis;
 
 impl Tx<'_> {
     pub(super) fn create_provider(&mut self, command: &CreateProvider) -> Outcome {
@@ -396,26 +392,13 @@ impl Tx<'_> {
     /// After an external program has pushed a value, marks the refresh as fresh and schedules when
     /// the next value is expected. Does nothing for a credential without a refresh.
     fn record_push(&self, credential: &mut Credential) {
-        let at = self.stamp.at;
-        let (Some(refresh), Some(value)) = (&mut credential.refresh, &credential.value) else {
-            return;
-        };
-
-        let left = value.expires_at.map_or(0, |end| millis(end.since(at)));
-        let generation = credential.generation;
-        let after = refresh::due_after_ms(&refresh.config, &credential.id, generation, left);
-        refresh.due_at = at + Duration::from_millis(after);
-        refresh.due_reason = Reason::Due;
-
-        refresh.last_mint_at = Some(value.issued_at);
-        refresh.health = Health {
-            verdict: Verdict::Fresh,
-            cause: String::new(),
-            remedy: String::new(),
-            since: at,
-            is_final: false,
-            kind: FailureKind::Other,
-        };
+        if let Some(value) = &credential.value
+            && let Some(mut refresh) = credential.refresh.take()
+        {
+            refresh.last_mint_at = Some(value.issued_at);
+            refresh.set_schedule(self.scheduler(&refresh).after_push(credential));
+            credential.refresh = Some(refresh);
+        }
     }
 
     /// Refuses to change a key directly if it is an additional output of a refresh.

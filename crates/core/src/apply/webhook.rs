@@ -245,7 +245,7 @@ impl Tx<'_> {
         };
         let cause = match (kind, &credential.refresh, credential.key_refusal()) {
             (EventType::NeedsReauthorization | EventType::Failing, Some(refresh), _) => {
-                refresh.health.cause.clone()
+                refresh.health().cause.clone()
             }
             (EventType::Refused, _, Some(refusal)) => format!(
                 "{}; {}",

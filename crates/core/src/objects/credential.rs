@@ -26,26 +26,21 @@ use std::time::Duration;
 
 use serde::{Deserialize, Deserializer, Serialize};
 
-use crate::attachment::{NarrowedGrant, Narrowing};
-use crate::backoff::Backoff;
-use crate::change::RefreshChanges;
-use crate::connector::Usage;
+use crate::attachment::Narrowing;
 use crate::encoding;
 use crate::failover::Failover;
-use crate::granted::Granted;
 use crate::id::{
     Attempt, AuthorizationEpoch, CredentialId, CredentialKey, Generation, Position, ReplicaId,
     SessionId, ShardEpoch, ShardId, TicketId, Workspace,
 };
 use crate::intern::Interner;
-use crate::mint::FailureKind;
+use crate::mint::{Failure, FailureKind};
 use crate::profile::revocation::RevocationRules;
 use crate::refused_key::KeyRefusal;
+pub use crate::schedule::Refresh;
 use crate::secret::Sealed;
 use crate::small_map::SmallMap;
-use crate::spent::SpentTokens;
 use crate::strategy::{ReplayPolicy, Strategy};
-use crate::superseded::Superseded;
 use crate::time::{CalendarMs, UnixMs};
 use crate::timing::{ADVISORY_MAX_MS, RefreshTiming};
 
@@ -112,75 +107,6 @@ impl Value {
     pub fn is_expired(&self, now: UnixMs) -> bool {
         self.expires_at.is_some_and(|end| end <= now)
     }
-}
-
-/// The configuration and state of a credential's refresh.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Refresh {
-    /// The operator's configuration.
-    #[serde(serialize_with = "RefreshConfig::serialize")]
-    #[serde(deserialize_with = "RefreshConfig::deserialize_interned")]
-    pub config: Arc<RefreshConfig>,
-    /// Sealed secret material by name. A rotated refresh token replaces the previous one.
-    pub material: SmallMap<String, Sealed>,
-    /// Identifies this configuration. After a reconfiguration, the results of tickets with the old
-    /// epoch are discarded.
-    pub epoch: AuthorizationEpoch,
-    /// The time of the next mint.
-    pub due_at: UnixMs,
-    /// Sandboxes cannot request a mint before this time.
-    pub early_from: UnixMs,
-    /// The reason of the next mint.
-    pub due_reason: Reason,
-    /// The number of failures since the last success.
-    pub failures: u32,
-    /// The reported status.
-    pub health: Health,
-    /// The time of the last committed mint.
-    pub last_mint_at: Option<UnixMs>,
-    /// A mint with unknown outcome. The status names it if the grant turns out to be invalid.
-    pub lost: Option<Box<LostMint>>,
-    /// The expiry of material, as reported by the issuer with the last mint.
-    pub learned_expiries: SmallMap<String, LearnedExpiry>,
-    /// A value that will be revoked after its replacement.
-    pub pending_revocation: Option<Box<PendingRevocation>>,
-    /// The number of failed mints since the last one that has an audit record.
-    #[serde(default, skip_serializing_if = "encoding::is_default")]
-    pub unrecorded: u32,
-    /// Fingerprints of the refresh tokens that the issuer has replaced. Kept during
-    /// reconfiguration.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub spent: Option<Box<SpentTokens>>,
-    /// Later changes of this refresh, including those that a mint has yet to test.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub changes: Option<Box<RefreshChanges>>,
-    /// Set if the refresh is a connector's template or a user's connection.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub usage: Option<Box<Usage>>,
-    /// Whether a reader has asked for the next mint: that of a connection, or a retry. That reader
-    /// may have left since; see [`priority`](crate::priority).
-    #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
-    pub is_wanted: bool,
-    /// Whether it is a derived credential that no client or unexpired sandbox uses. It is not
-    /// minted, but its token is kept so that a later sandbox can reuse it.
-    #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
-    #[serde(rename = "is_spare")]
-    pub is_unused: bool,
-    /// What mints of narrowed tokens do to this grant; `None` before the first such mint.
-    #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
-    pub narrowed: Option<Box<NarrowedGrant>>,
-    /// What is known about a user's grant.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub granted: Option<Box<Granted>>,
-    /// Whether it has been in [trouble](Credential::trouble), and has not worked since.
-    #[serde(default, skip_serializing_if = "encoding::is_default")]
-    pub awaits_recovery: bool,
-    /// The pause after the last mint, if it failed and a reader may bring its retry forward.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub backoff: Option<Box<Backoff>>,
-    /// The mints in doubt that were retried since the last committed mint.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub superseded: Option<Box<Superseded>>,
 }
 
 /// The expiry of material, as reported by the issuer.
@@ -270,7 +196,9 @@ impl RefreshConfig {
         CONFIGS.intern(Arc::new(self))
     }
 
-    fn deserialize_interned<'de, D: Deserializer<'de>>(from: D) -> Result<Arc<Self>, D::Error> {
+    pub(crate) fn deserialize_interned<'de, D: Deserializer<'de>>(
+        from: D,
+    ) -> Result<Arc<Self>, D::Error> {
         Self::deserialize(from).map(Self::interned)
     }
 }
@@ -375,6 +303,18 @@ impl Doubt {
         self.until > self.since
     }
 
+    /// What the status advises an operator to do, which `failure` may know best.
+    pub(crate) fn remedy(&self, failure: Option<&Failure>) -> String {
+        match failure {
+            Some(failure) if !failure.remedy.is_empty() => failure.remedy.clone(),
+            _ if self.is_lost() => "wait: the old refresh token is tried once more before the access token expires, or at once after a `rotate`; if the issuer has replaced it, authorize again".to_owned(),
+            _ => format!(
+                "start replica {} again with its disk; otherwise the old token is tried once at the end of the waiting time",
+                self.ticket.owner
+            ),
+        }
+    }
+
     /// The mint in doubt.
     pub fn lost(&self) -> LostMint {
         LostMint {
@@ -386,7 +326,8 @@ impl Doubt {
 }
 
 /// A mint whose response was lost.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
+#[display("mint {ticket} by replica {replica}")]
 pub struct LostMint {
     /// The ticket of the mint.
     pub ticket: TicketId,
@@ -588,15 +529,15 @@ impl Credential {
         let of_refresh = match &self.phase {
             _ if refresh.config.strategy.is_pushed() || self.is_template() => None,
             Phase::Ticketed(_) => return None,
-            _ if refresh.health.is_final || refresh.is_unused => None,
-            Phase::InDoubt(doubt) => Some((doubt.until.max(refresh.due_at), Reason::AfterDoubt)),
+            _ if refresh.health().is_final || refresh.is_unused => None,
+            Phase::InDoubt(doubt) => Some((doubt.until.max(refresh.due_at()), Reason::AfterDoubt)),
             Phase::Idle if self.waits_for_request() => None,
-            Phase::Idle => Some((refresh.due_at, refresh.due_reason)),
+            Phase::Idle => Some((refresh.due_at(), refresh.due_reason())),
         };
         let of_refresh = of_refresh.map(|(at, reason)| (refresh, at, reason));
 
         let of_trial = refresh.trial().map(|trial| &trial.refresh);
-        let of_trial = of_trial.map(|next| (next, next.due_at, Reason::First));
+        let of_trial = of_trial.map(|next| (next, next.due_at(), Reason::First));
         of_trial
             .into_iter()
             .chain(of_refresh)
@@ -611,8 +552,8 @@ impl Credential {
     /// login or a reader is waiting for it, it is needed as soon as it is due.
     pub fn needed_by(&self) -> UnixMs {
         let end = self.value.as_ref().and_then(|v| v.expires_at);
-        let due = self.refresh.as_ref().map_or(UnixMs(0), |r| r.due_at);
-        let is_awaited = |r: &Refresh| r.is_logging_in() || (r.is_wanted && end.is_none());
+        let due = self.refresh.as_ref().map_or(UnixMs(0), |r| r.due_at());
+        let is_awaited = |r: &Refresh| r.is_logging_in() || (r.is_wanted() && end.is_none());
         if self.refresh.as_ref().is_some_and(is_awaited) {
             return due;
         }
@@ -628,7 +569,7 @@ impl Credential {
             Reason::First | Reason::Due | Reason::Retry | Reason::AfterDoubt => self
                 .refresh
                 .as_ref()
-                .is_some_and(|refresh| refresh.is_wanted || refresh.is_logging_in()),
+                .is_some_and(|refresh| refresh.is_wanted() || refresh.is_logging_in()),
         }
     }
 
@@ -638,7 +579,7 @@ impl Credential {
     pub fn push_due(&self) -> Option<UnixMs> {
         let refresh = self.refresh.as_ref()?;
         let is_endless = self.value.as_ref().is_some_and(|v| v.expires_at.is_none());
-        (refresh.config.strategy.is_pushed() && !is_endless).then_some(refresh.due_at)
+        (refresh.config.strategy.is_pushed() && !is_endless).then_some(refresh.due_at())
     }
 
     /// Checks whether a sandbox with the value of `generation` may request a mint at `now`.
@@ -658,10 +599,10 @@ impl Credential {
         if generation != self.generation {
             return Err(EarlyMintRefusal::Superseded);
         }
-        if refresh.health.is_final || refresh.is_grant_refused() {
+        if refresh.health().is_final || refresh.is_grant_refused() {
             return Err(EarlyMintRefusal::Stopped);
         }
-        if self.phase != Phase::Idle || refresh.due_at <= now || refresh.failures > 0 {
+        if self.phase != Phase::Idle || refresh.due_at() <= now || refresh.failures() > 0 {
             return Err(EarlyMintRefusal::InProgress);
         }
         let Some(value) = &self.value else {
@@ -681,7 +622,7 @@ impl Credential {
             (Early::Irreplaceable, _) => return refresh.check_refusal(now),
         };
         let from = refresh
-            .early_from
+            .early_from()
             .max(value.issued_at + issuer_min_age.max(min_age));
         if from <= now {
             Ok(())
@@ -695,13 +636,13 @@ impl Credential {
         let expired = self.value.as_ref().is_some_and(|v| v.is_expired(now));
         match &self.refresh {
             // A refusal tells the operator more than the expiry that follows from it.
-            Some(refresh) if refresh.health.is_final || refresh.refused_since().is_some() => {
-                refresh.health.verdict
+            Some(refresh) if refresh.health().is_final || refresh.refused_since().is_some() => {
+                refresh.health().verdict
             }
             // The token of a connection expires whenever nobody reads it.
-            Some(refresh) if self.is_connection() || self.is_unused() => refresh.health.verdict,
+            Some(refresh) if self.is_connection() || self.is_unused() => refresh.health().verdict,
             _ if expired => Verdict::Expired,
-            Some(refresh) => refresh.health.verdict,
+            Some(refresh) => refresh.health().verdict,
             // Its token was revoked, or its refresh was deleted before the first mint.
             None if self.value.is_none() => Verdict::Expired,
             None => Verdict::Fresh,

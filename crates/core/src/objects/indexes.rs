@@ -65,7 +65,7 @@ impl Entries {
             };
         };
 
-        let verdict = refresh.health.verdict;
+        let verdict = refresh.health().verdict;
         let is_healthy = matches!(verdict, Verdict::Fresh | Verdict::Pending)
             && credential.key_refusal().is_none();
         let next_mint = match credential.phase {

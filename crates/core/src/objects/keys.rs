@@ -234,35 +234,7 @@ pub fn sealed_in_credential(credential: &Credential) -> impl Iterator<Item = (Pl
         outputs
     });
 
-    let material = refresh.iter().flat_map(|refresh| {
-        let Refresh {
-            material,
-            config: _,
-            epoch: _,
-            due_at: _,
-            early_from: _,
-            due_reason: _,
-            failures: _,
-            health: _,
-            last_mint_at: _,
-            lost: _,
-            learned_expiries: _,
-            pending_revocation: _,
-            unrecorded: _,
-            spent: _,
-            changes: _,
-            usage: _,
-            is_wanted: _,
-            is_unused: _,
-            narrowed: _,
-            granted: _,
-            awaits_recovery: _,
-            backoff: _,
-            superseded: _,
-        } = refresh;
-        material
-    });
-
+    let material = refresh.iter().flat_map(Refresh::sealed);
     let outputs = outputs.map(|(output, sealed)| {
         let (credential, output) = (id.clone(), output.clone());
         (Place::Value { credential, output }, sealed)

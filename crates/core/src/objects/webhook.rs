@@ -350,9 +350,9 @@ impl Credential {
         // A refresh that a restore had stopped counts as recovered as soon as it is resumed.
         let is_resumed = old.is_restored()
             && old.epoch == refresh.epoch
-            && refresh.health.verdict == Verdict::Pending;
+            && refresh.health().verdict == Verdict::Pending;
         refresh.awaits_recovery =
-            awaits_recovery(previous) && refresh.health.verdict != Verdict::Fresh && !is_resumed;
+            awaits_recovery(previous) && refresh.health().verdict != Verdict::Fresh && !is_resumed;
     }
 }
 
@@ -373,14 +373,14 @@ fn is_connected(credential: &Credential) -> bool {
 
 fn needs_reauthorization(credential: &Credential) -> bool {
     let refresh = credential.refresh.as_ref();
-    refresh.is_some_and(|r| r.health.verdict == Verdict::NeedsReauthorization)
+    refresh.is_some_and(|r| r.health().verdict == Verdict::NeedsReauthorization)
 }
 
 fn is_failing(credential: &Credential) -> bool {
     let refresh = credential.refresh.as_ref();
     refresh.is_some_and(|r| {
-        let is_refused = r.health.is_final || r.backoff.as_ref().is_some_and(|b| b.is_announced);
-        is_refused || r.failures >= FAILING_FROM_FAILURES
+        let is_refused = r.health().is_final || r.backoff().is_some_and(|b| b.is_announced);
+        is_refused || r.failures() >= FAILING_FROM_FAILURES
     }) && !needs_reauthorization(credential)
 }
 

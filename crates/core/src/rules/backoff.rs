@@ -5,8 +5,8 @@
 //! *material* decides whether Evermint retries at all, and the *error* decides only how soon.
 //!
 //! A *reader* is a sandbox or client that asks for the credential's token. Material that nobody
-//! reads is retried rarely, and a reader shortens that pause. `apply/refresh/backoff.rs` applies
-//! these rules when a mint fails.
+//! reads is retried rarely, and a reader shortens that pause. [`crate::schedule`] applies these
+//! rules when a mint fails.
 
 use std::time::Duration;
 
@@ -74,7 +74,7 @@ impl Refresh {
 
     /// The time of the first refusal, while refused material is being retried.
     pub fn refused_since(&self) -> Option<UnixMs> {
-        match self.backoff.as_ref()?.cause {
+        match self.backoff()?.cause {
             BackoffCause::Refused { since } => Some(since),
             BackoffCause::Unreachable | BackoffCause::Unavailable => None,
         }
@@ -82,8 +82,8 @@ impl Refresh {
 
     /// Whether the issuer has refused the grant itself, whether or not Evermint still retries it.
     pub fn is_grant_refused(&self) -> bool {
-        let is_refused = self.health.is_final || self.refused_since().is_some();
-        is_refused && self.health.verdict == Verdict::NeedsReauthorization && !self.is_restored()
+        let is_refused = self.health().is_final || self.refused_since().is_some();
+        is_refused && self.health().verdict == Verdict::NeedsReauthorization && !self.is_restored()
     }
 }
 
@@ -91,7 +91,7 @@ impl Credential {
     /// The earliest time to which a reader may move the retry of a failed mint. During an outage,
     /// that is not before the current token expires. `None` if readers cannot move the retry.
     pub(crate) fn retry_wanted_from(&self) -> Option<UnixMs> {
-        let backoff = self.refresh.as_ref()?.backoff.as_ref()?;
+        let backoff = self.refresh.as_ref()?.backoff()?;
 
         // The token of a refused grant has often been revoked too, so its expiry says little.
         let expiry = match backoff.cause {

@@ -359,7 +359,7 @@ impl Refresh {
     /// refresh token may already be spent. The token is then sent only when an operator asks for
     /// it.
     pub fn is_restored(&self) -> bool {
-        self.health.is_final && self.health.kind() == FailureKind::Restored
+        self.health().is_final && self.health().kind() == FailureKind::Restored
     }
 
     /// Records that the refresh changes at `position`, and returns its `RefreshChanges` for the
@@ -480,8 +480,8 @@ impl Credential {
             || refresh.spent.as_ref().is_some_and(|s| s.holds_issued())
             || (self.is_connection() && !refresh.is_logging_in());
         let is_minting = self.open_ticket().is_some_and(|t| t.epoch == refresh.epoch);
-        let is_refused = refresh.health.verdict == Verdict::NeedsReauthorization
-            && refresh.health.is_final
+        let is_refused = refresh.health().verdict == Verdict::NeedsReauthorization
+            && refresh.health().is_final
             && !refresh.is_restored();
         refresh.config.strategy.has_long_lived_grant()
             && (has_minted || is_minting || self.is_on_trial())

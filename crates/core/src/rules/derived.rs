@@ -69,7 +69,8 @@ impl Refresh {
     /// Whether its next mint is the first attempt to find out what a narrowing has done to the
     /// grant.
     pub fn checks_grant(&self) -> bool {
-        self.failures == 0 && matches!(self.narrowed.as_deref(), Some(NarrowedGrant::Unchecked(_)))
+        self.failures() == 0
+            && matches!(self.narrowed.as_deref(), Some(NarrowedGrant::Unchecked(_)))
     }
 
     /// What the refresh with the configuration `next` inherits from this one: the knowledge that
@@ -109,7 +110,7 @@ impl Credential {
             self.phase == Phase::Idle
                 && refresh.config.strategy.has_long_lived_grant()
                 && refresh.config.narrowing.is_none()
-                && !refresh.health.is_final
+                && !refresh.health().is_final
                 && !refresh.is_grant_refused()
                 && refresh.lost.is_none()
                 && !refresh.shrinks()
@@ -149,7 +150,7 @@ pub fn has_waiting_borrower(state: &State, parent: &CredentialId, now: UnixMs) -
             && child
                 .refresh
                 .iter()
-                .all(|r| r.health.verdict != Verdict::Misconfigured)
+                .all(|r| r.health().verdict != Verdict::Misconfigured)
     })
 }
 
@@ -172,9 +173,9 @@ pub fn next_borrower(state: &State, parent: &Credential) -> Option<Arc<Credentia
 pub fn blocking_parent<'a>(state: &'a State, child: &Credential) -> Option<&'a Arc<Credential>> {
     let parent = parent(state, &child.id).filter(|_| child.borrows_tickets())?;
     let refresh = parent.refresh.as_ref()?;
-    let is_blocked = refresh.health.is_final
+    let is_blocked = refresh.health().is_final
         || refresh.is_grant_refused()
-        || refresh.health.verdict == Verdict::InDoubt;
+        || refresh.health().verdict == Verdict::InDoubt;
     is_blocked.then_some(parent)
 }
 

@@ -23,6 +23,7 @@ pub mod refused_key;
 pub mod refused_token;
 pub mod renewal;
 pub mod requester;
+pub mod schedule;
 pub mod shared_grant;
 pub mod spent;
 pub mod superseded;

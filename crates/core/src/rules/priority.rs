@@ -82,7 +82,7 @@ impl Credential {
 
         // A reader's request makes the mint due, so a mint that starts promptly needs no
         // announcement.
-        let requested_at = refresh.is_wanted.then_some(due_at);
+        let requested_at = refresh.is_wanted().then_some(due_at);
         if let Some(seen_at) = announced_at.max(requested_at)
             && now < seen_at + READER_TIMEOUT
         {

@@ -12,21 +12,21 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::credential::{Credential, Reason, Refresh};
+use crate::credential::Credential;
 use crate::provider::Provider;
+use crate::schedule::Scheduler;
 use crate::state::State;
 use crate::suggest;
 use crate::time::{Stamp, UnixMs};
-use crate::version::Feature;
 
 /// The average time between the runs of a command that reports can cause.
-const RUN_GAP: Duration = Duration::from_secs(60);
+pub(crate) const RUN_GAP: Duration = Duration::from_secs(60);
 
 /// How many runs a new key may be ahead of that pace, so that a second rotation need not wait.
-const RUN_BURST: u32 = 3;
+pub(crate) const RUN_BURST: u32 = 3;
 
 /// The limit of the pauses that grow while refusals continue.
-const PAUSE_MAX: Duration = Duration::from_secs(3_600);
+pub(crate) const PAUSE_MAX: Duration = Duration::from_secs(3_600);
 
 /// After this time without a warning, earlier ones no longer delay the next.
 const FORGET_AFTER: Duration = Duration::from_secs(86_400);
@@ -68,7 +68,7 @@ pub(crate) enum RefusalStage {
 impl KeyRefusal {
     /// The pause before another refusal counts: none, then 1, 3, 7 minutes and so on. A key that
     /// lacks one permission would otherwise raise and clear the warning with every call.
-    fn pause(&self) -> Duration {
+    pub(crate) fn pause(&self) -> Duration {
         (RUN_GAP * (2_u32.saturating_pow(self.earlier) - 1)).min(PAUSE_MAX)
     }
 
@@ -175,9 +175,14 @@ impl Credential {
                 stored.as_mut()?.stage = RefusalStage::Ended { at: stamp.at };
             }
             KeyOutcome::Refused { host } => {
-                let will_run = next.refresh.as_mut().is_some_and(|refresh| {
-                    request_run(state, refresh, stored.as_deref(), stamp.at)
-                });
+                let mut will_run = false;
+                if let Some(refresh) = &mut next.refresh
+                    && let Some(run) = Scheduler::new(state, refresh, stamp.at)
+                        .after_refused_key(stored.as_deref())
+                {
+                    refresh.set_schedule(run);
+                    will_run = true;
+                }
                 if let Some(mut refusal) = KeyRefusal::begin(stored.as_deref(), host, stamp.at) {
                     if will_run {
                         refusal.stage = RefusalStage::Checking;
@@ -203,40 +208,4 @@ impl Credential {
             self.touched = stamp.position;
         }
     }
-}
-
-/// Makes a key's command due, if it has one and the limits allow it. Returns whether it did. `last`
-/// is the previous refusal of the current value.
-fn request_run(
-    state: &State,
-    refresh: &mut Refresh,
-    last: Option<&KeyRefusal>,
-    now: UnixMs,
-) -> bool {
-    // `early_from` is the next time at which a report may cause a run. The first report about a
-    // value may come somewhat earlier.
-    let lead = if last.is_none() {
-        RUN_GAP * RUN_BURST
-    } else {
-        Duration::ZERO
-    };
-    if !refresh.config.is_key_command() || now + lead < refresh.early_from {
-        return false;
-    }
-
-    // Each run may interrupt the user or use up a quota, so futile runs become rarer.
-    let slows_down = state.has(Feature::RareCommandRuns) || refresh.config.key_interval().is_none();
-    let gap = match last {
-        Some(last) if slows_down => now
-            .since(last.since)
-            .max(last.pause())
-            .clamp(RUN_GAP, PAUSE_MAX),
-        Some(_) | None => RUN_GAP,
-    };
-    refresh.early_from = refresh.early_from.max(now) + gap;
-    refresh.due_at = now;
-    if refresh.due_reason != Reason::Rotate {
-        refresh.due_reason = Reason::Rejected;
-    }
-    true
 }

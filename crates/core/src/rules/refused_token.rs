@@ -7,9 +7,10 @@
 
 use std::time::Duration;
 
-use crate::credential::{Credential, EarlyMintRefusal, Health, Reason, Refresh, Verdict};
-use crate::legacy_causes::REFUSED_BY_API;
+use crate::credential::{Credential, EarlyMintRefusal, Reason, Refresh, Verdict};
 use crate::mint::FailureKind;
+use crate::schedule::{Obstacle, Scheduler};
+use crate::state::State;
 use crate::time::{Stamp, UnixMs};
 
 /// A report confirms the first one after this time. An agent repeats its report every 5 seconds.
@@ -21,8 +22,8 @@ pub const FORGET_AFTER: Duration = Duration::from_secs(86_400);
 impl Refresh {
     /// Whether reports have confirmed that APIs refuse its token.
     pub fn is_refused_by_api(&self) -> bool {
-        self.health.verdict == Verdict::NeedsReauthorization
-            && self.health.kind() == FailureKind::RefusedByApi
+        self.health().verdict == Verdict::NeedsReauthorization
+            && self.health().kind() == FailureKind::RefusedByApi
     }
 
     /// Whether the token still counts as refused after a mint, which returns the same token. Only
@@ -56,8 +57,7 @@ impl Credential {
     ///
     /// A connection then loses its token. A provider's token is still served, because one sandbox
     /// must not stop all others.
-    pub(crate) fn count_refusal(&mut self, stamp: Stamp, kind: FailureKind) {
-        let is_final = self.is_connection();
+    pub(crate) fn count_refusal(&mut self, state: &State, stamp: Stamp) {
         let Some(refresh) = &mut self.refresh else {
             return;
         };
@@ -68,17 +68,9 @@ impl Credential {
             return;
         }
 
-        refresh.health = Health {
-            verdict: Verdict::NeedsReauthorization,
-            kind,
-            cause: REFUSED_BY_API.to_owned(),
-            remedy:
-                "log in again; if the API was at fault, a rotation makes the token count as valid"
-                    .to_owned(),
-            since: stamp.at,
-            is_final,
-        };
-        if is_final {
+        let scheduler = Scheduler::new(state, refresh, stamp.at);
+        refresh.set_schedule(scheduler.after_obstacle(Obstacle::RefusedByApi));
+        if refresh.health().is_final {
             self.value = None;
         }
         self.touched = stamp.position;

@@ -27,8 +27,8 @@ impl Requester {
     pub fn new(credential: &Credential, config: &RefreshConfig) -> Self {
         let client = config.material.get("client_id").map_or("", String::as_str);
         let is_suspect = credential.refresh.as_ref().is_some_and(|refresh| {
-            let cause = refresh.backoff.as_ref().map(|backoff| backoff.cause);
-            refresh.failures > 0 && cause != Some(BackoffCause::Unreachable)
+            let cause = refresh.backoff().map(|backoff| backoff.cause);
+            refresh.failures() > 0 && cause != Some(BackoffCause::Unreachable)
         });
 
         Self {

@@ -83,7 +83,10 @@ impl State {
                 // A credential whose refresh has stopped without a working grant has nothing to
                 // lose.
                 let is_alive = other.has_working_grant()
-                    || other.refresh.iter().any(|refresh| !refresh.health.is_final);
+                    || other
+                        .refresh
+                        .iter()
+                        .any(|refresh| !refresh.health().is_final);
                 is_alive && Some(&other.id) != leaving && self.depends_on(other, revocation)
             })
     }

@@ -291,7 +291,7 @@ impl State {
             }
 
             // A credential whose grant the issuer has refused will not send its token again.
-            let has_ended = refresh.health.verdict == Verdict::NeedsReauthorization
+            let has_ended = refresh.health().verdict == Verdict::NeedsReauthorization
                 && !refresh.is_restored()
                 && refresh.trial().is_none();
             (!has_ended).then_some(KnownToken::StoredIn(other))

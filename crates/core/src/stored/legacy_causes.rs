@@ -4,6 +4,8 @@
 //! every replica, so they must not be reworded. This is the only module that interprets them.
 
 use crate::mint::{Failure, FailureKind};
+use crate::state::State;
+use crate::version::Feature;
 
 /// The status of a refresh that a restore has stopped.
 pub(crate) const RESTORED: &str = "the cluster was restored from a saved state, and this single-use refresh token may have been used since";
@@ -25,9 +27,11 @@ pub fn status_kind(cause: &str) -> FailureKind {
     }
 }
 
-/// The kind of a failure in a log entry from below feature level 5.
-pub(crate) fn failure_kind(failure: &Failure) -> FailureKind {
-    if failure.cause.contains("invalid_scope") {
+/// The kind of a failure, as every replica understands it: below feature level 5, by its text.
+pub(crate) fn failure_kind(state: &State, failure: &Failure) -> FailureKind {
+    if state.has(Feature::FailureKinds) {
+        failure.kind
+    } else if failure.cause.contains("invalid_scope") {
         FailureKind::InvalidScope
     } else {
         FailureKind::Other

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use crate::credential::{Credential, Reason, Refresh, RefreshConfig};
+use crate::credential::{Credential, Reason, RefreshConfig};
 use crate::duration::Time;
 use crate::strategy::Strategy;
 
@@ -104,12 +104,16 @@ impl Credential {
     /// The minimum pause after a failed run of its command. It begins at the interval and doubles
     /// with each failure, because each run may open a dialog. `None` unless the command has an
     /// interval, and a stored key that does not expire can be served meanwhile.
-    pub(crate) fn pause_after_failure(&self, refresh: &Refresh) -> Option<Duration> {
-        let interval = refresh.config.key_interval()?;
+    pub(crate) fn pause_after_failures(
+        &self,
+        config: &RefreshConfig,
+        failures: u32,
+    ) -> Option<Duration> {
+        let interval = config.key_interval()?;
         self.value
             .as_ref()
             .filter(|value| value.expires_at.is_none())?;
-        let factor = 2_u32.saturating_pow(refresh.failures.saturating_sub(1));
+        let factor = 2_u32.saturating_pow(failures.saturating_sub(1));
         Some(
             interval
                 .saturating_mul(factor)
@@ -126,8 +130,8 @@ impl Credential {
         };
 
         // Any other reason means that somebody has asked for a run that has not happened yet.
-        let has_run = refresh.due_reason == Reason::Due
-            || (refresh.due_reason == Reason::Retry && refresh.failures > 0);
+        let has_run = refresh.due_reason() == Reason::Due
+            || (refresh.due_reason() == Reason::Retry && refresh.failures() > 0);
         refresh.config.is_key_command()
             && refresh.config.key_interval().is_none()
             && value.expires_at.is_none()

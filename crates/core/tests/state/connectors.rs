@@ -193,7 +193,7 @@ fn the_keep_alive_comes_before_the_end_that_the_issuer_has_named() {
 #[test]
 fn a_mint_is_awaited_from_a_readers_demand_until_its_commit() {
     let mut w = connected();
-    let is_awaited = |w: &World| w.token().is_mint_awaited(refresh(w).due_reason);
+    let is_awaited = |w: &World| w.token().is_mint_awaited(refresh(w).due_reason());
     w.wait(2 * HOUR);
     assert!(!is_awaited(&w));
     w.done(demand(&w));

@@ -74,8 +74,8 @@ fn a_mint_goes_from_ticket_to_value() {
     assert_eq!(value.expires_at, Some(UnixMs(granted_at.0 + 3_600_000)));
     let refresh = w.token().refresh.clone().unwrap();
     assert_eq!(refresh.material["refresh_token"], sealed("t1"));
-    assert_eq!(refresh.health.verdict, Verdict::Fresh);
-    assert!(refresh.due_at > w.now && refresh.due_at < value.expires_at.unwrap());
+    assert_eq!(refresh.health().verdict, Verdict::Fresh);
+    assert!(refresh.due_at() > w.now && refresh.due_at() < value.expires_at.unwrap());
 }
 
 /// Each reason to refuse a ticket, in the order of the checks.
@@ -377,7 +377,7 @@ fn a_grant_that_is_refused_after_a_doubt_names_the_lost_mint() {
     w.wait(600_000);
     w.done(w.claim(3));
     w.done(w.fail(3, FailureClass::GrantRefused));
-    let health = &w.token().refresh.as_ref().unwrap().health;
+    let health = w.token().refresh.as_ref().unwrap().health();
     assert_eq!(health.verdict, Verdict::NeedsReauthorization);
     assert!(
         health.cause.contains(&TicketId(1).to_string()) && health.cause.contains("replica 1"),

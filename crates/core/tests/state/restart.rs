@@ -91,7 +91,7 @@ fn the_journal_of_the_survivor_settles_its_own_mints() {
     // Its journal had the response: the new token is valid.
     w.done(w.commit(2, "t2"));
     assert_eq!(
-        w.token().refresh.as_ref().unwrap().health.verdict,
+        w.token().refresh.as_ref().unwrap().health().verdict,
         Verdict::Fresh
     );
 

@@ -184,7 +184,7 @@ fn line(
     let keep_alive = std::time::Duration::from_millis(connector.map_or(0, |c| c.keep_alive_ms));
     let used_at = refresh
         .last_mint_at
-        .unwrap_or(refresh.due_at.minus(keep_alive));
+        .unwrap_or(refresh.due_at().minus(keep_alive));
     Ok(Line {
         user: connection
             .user()

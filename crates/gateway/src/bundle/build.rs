@@ -203,10 +203,10 @@ fn why_not_served(credential: &Credential, now: UnixMs) -> Option<NotServed> {
 /// happens outside Evermint, so only the next run shows whether it is still needed.
 fn may_be_logged_in_again(credential: &Credential, now: UnixMs) -> bool {
     credential.refresh.as_ref().is_some_and(|refresh| {
-        let is_pause_over = refresh.backoff.iter().any(|b| b.earliest_retry <= now);
+        let is_pause_over = refresh.backoff().is_some_and(|b| b.earliest_retry <= now);
         refresh.config.strategy == Strategy::Exec
             && refresh.refused_since().is_some()
-            && !refresh.health.is_final
+            && !refresh.health().is_final
             && is_pause_over
     })
 }

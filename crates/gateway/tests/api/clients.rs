@@ -618,7 +618,7 @@ async fn many_clients_that_need_a_longer_lifetime_cause_one_mint() {
         }
         let state = harness.cluster.state();
         let refresh = state.credentials[&token].refresh.as_ref().unwrap();
-        assert_eq!(refresh.due_reason, Reason::ShortLived);
+        assert_eq!(refresh.due_reason(), Reason::ShortLived);
         harness.cluster.mint(&token, "at-2", HOUR).outcome.unwrap();
     };
     let (answers, ()) = tokio::join!(futures::future::join_all(calls), owner);

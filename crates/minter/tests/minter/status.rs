@@ -161,9 +161,9 @@ impl World {
         let credential = before.id.clone();
         let rotate = Command::RotateCredential(RotateCredential { credential });
         self.cluster.apply(rotate).outcome.unwrap();
-        let failed = |c: &Credential| c.refresh.as_ref().unwrap().health.verdict == verdict;
+        let failed = |c: &Credential| c.refresh.as_ref().unwrap().health().verdict == verdict;
         let after = self.until(&before.id, failed).await;
-        let health = after.refresh.as_ref().unwrap().health.clone();
+        let health = after.refresh.as_ref().unwrap().health().clone();
         assert!(health.cause.contains(cause), "{name}: {health:?}");
         assert!(health.remedy.contains(remedy), "{name}: {health:?}");
 

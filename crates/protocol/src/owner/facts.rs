@@ -150,7 +150,7 @@ impl Facts {
             Some(value) => value.issued_at > resumed_at,
             None => credential.attempt.0 == 0,
         };
-        let is_new = has_no_earlier_mint && refresh.health.since > resumed_at;
+        let is_new = has_no_earlier_mint && refresh.health().since > resumed_at;
         if refresh.has_single_use_token() && !refresh.is_logging_in() && !is_new {
             self.not_before = resumed_at + RESUME_WAIT;
         }

@@ -37,7 +37,7 @@ pub(super) fn checks(state: &State, now: UnixMs) -> [ClusterCheck; 9] {
             && credential
                 .refresh
                 .iter()
-                .any(|r| r.failures > 0 || now.since(r.due_at) > MINT_LATE)
+                .any(|r| r.failures() > 0 || now.since(r.due_at()) > MINT_LATE)
     });
 
     let connectors = Summary::of_all(state).into_values().filter(|summary| {

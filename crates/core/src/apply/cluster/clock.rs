@@ -87,12 +87,8 @@ impl Tx<'_> {
             if let Some(value) = &mut credential.value {
                 value.expires_at = Some(corrected(end));
             }
-
-            // Pushed values are due when the current one expires.
-            if let Some(refresh) = &mut credential.refresh
-                && refresh.config.strategy.is_pushed()
-            {
-                refresh.due_at = corrected(refresh.due_at);
+            if let Some(refresh) = &mut credential.refresh {
+                refresh.set_schedule(self.scheduler(refresh).after_clock_correction(&corrected));
             }
             credential.touched = self.stamp.position;
             self.put_credential(credential);

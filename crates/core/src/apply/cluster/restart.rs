@@ -12,14 +12,11 @@ use imbl::OrdMap;
 
 use crate::apply::Tx;
 use crate::connector::Usage;
-use crate::credential::{
-    Credential, Doubt, Health, Phase, ResponseStatus, Settled, TicketEnd, Verdict,
-};
+use crate::credential::{Credential, Doubt, Phase, ResponseStatus, Settled, TicketEnd};
 use crate::id::{CredentialId, InstallationId, Position, ReplicaId};
 use crate::identity::Identity;
-use crate::legacy_causes::RESTORED;
-use crate::mint::FailureKind;
 use crate::provider::Sandbox;
+use crate::schedule::Obstacle;
 use crate::state::{Replica, State};
 use crate::time::{CalendarMs, Stamp};
 
@@ -216,21 +213,10 @@ impl Tx<'_> {
             refresh.has_single_use_token()
                 && refresh.config.narrowing.is_none()
                 && refresh.usage.as_deref() != Some(&Usage::Template)
-                && !refresh.health.is_final
+                && !refresh.health().is_final
         });
         let stopped = may_be_spent.map(|refresh| {
-            refresh.health = Health {
-                verdict: Verdict::NeedsReauthorization,
-                cause: RESTORED.to_owned(),
-                remedy:
-                    "authorize again, and configure the refresh; if nothing has refreshed this \
-                         credential since, `evermint provider refresh rotate` uses the token"
-                        .to_owned(),
-                since: at,
-                is_final: true,
-                kind: self.storable(FailureKind::Restored),
-            };
-            refresh.backoff = None;
+            refresh.set_schedule(self.scheduler(refresh).after_obstacle(Obstacle::Restored));
             credential.id.clone()
         });
 

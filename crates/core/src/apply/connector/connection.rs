@@ -14,11 +14,10 @@ use crate::apply::provider::check_count;
 use crate::apply::refresh::drop_doubt;
 use crate::apply::{Tx, changed};
 use crate::command::{
-    ConfigureRefresh, Connect, DeleteConnection, Done, ImportConnections, Kind, NewRefresh,
-    Outcome, Refusal,
+    Connect, DeleteConnection, Done, ImportConnections, Kind, NewRefresh, Outcome, Refusal,
 };
 use crate::connector::{BATCH_MAX, Connection, Usage, UserId};
-use crate::credential::{Credential, Reason, Refresh, RefreshConfig};
+use crate::credential::{Credential, Refresh, RefreshConfig};
 use crate::id::ProviderId;
 use crate::involved::Involved;
 use crate::provider::Provider;
@@ -48,7 +47,7 @@ impl Tx<'_> {
         }
 
         let ends_at = command.login_ends_at;
-        let mut next = self.user_refresh(&connector, &credential, command.refresh.clone(), ends_at);
+        let mut next = self.user_refresh(&connector, command.refresh.clone(), ends_at);
         next.granted.clone_from(&command.granted);
         let epoch = next.epoch;
 
@@ -146,12 +145,12 @@ impl Tx<'_> {
                 config: grant.config.as_deref().unwrap_or(&template).clone(),
                 material: BTreeMap::from([token]),
             };
-            let mut refresh = self.user_refresh(&connector, &credential, new, None);
+            let mut refresh = self.user_refresh(&connector, new, None);
             refresh.granted.clone_from(&grant.granted);
 
             // An imported grant is not minted until it is read, or needs a keep-alive.
             let used_at = self.stamp.at.minus(Duration::from_millis(grant.unused_ms));
-            refresh.due_at = self.keep_alive_at(&credential, &refresh, used_at);
+            refresh.set_schedule(self.scheduler(&refresh).after_import(&credential, used_at));
             credential.refresh = Some(refresh);
 
             self.put_provider(provider);
@@ -281,7 +280,6 @@ impl Tx<'_> {
     pub(super) fn user_refresh(
         &self,
         connector: &Provider,
-        credential: &Credential,
         NewRefresh {
             mut config,
             material,
@@ -291,20 +289,12 @@ impl Tx<'_> {
         // Only the connector warns about the expiry of the app's secrets.
         config.material_ends.clear();
 
-        let configure = ConfigureRefresh {
-            credential: credential.id.clone(),
-            config,
-            material,
-            expires_at: None,
-        };
-        let due = (self.stamp.at, Reason::First);
-        Refresh {
-            usage: Some(Box::new(Usage::Connection {
-                connector: connector.id,
-                login_ends_at,
-            })),
-            ..self.new_refresh(&configure, None, due)
-        }
+        let mut refresh = Refresh::new(config, material, self.stamp);
+        refresh.usage = Some(Box::new(Usage::Connection {
+            connector: connector.id,
+            login_ends_at,
+        }));
+        refresh
     }
 
     /// Marks the sandboxes of these users as changed, so that their agents are sent the new state.

@@ -6,10 +6,9 @@
 //! replica continue after a crash.
 
 use crate::apply::Tx;
-use crate::apply::refresh::make_due;
 use crate::command::{Done, Outcome, UpdateConnector};
 use crate::connector::{BATCH_MAX, EXAMINED_MAX, Reschedule};
-use crate::credential::{Credential, Phase, Verdict};
+use crate::credential::{Credential, Verdict};
 use crate::id::ProviderId;
 use crate::version::Feature;
 
@@ -103,34 +102,9 @@ impl Tx<'_> {
     /// The new version of a connection; `None` if the change does not affect it.
     fn rescheduled(&self, stored: &Credential, change: &Reschedule) -> Option<Credential> {
         let old = stored.refresh.as_ref()?;
-        let may_be_repaired =
-            change.retries_misconfigured && old.health.verdict == Verdict::Misconfigured;
-        let is_resumed = change.resumes && old.is_restored();
-
-        // An earlier order to resume can be merged with a later, shorter interval.
-        let is_running =
-            !old.health.is_final || (is_resumed && self.state.has(Feature::BatchedReschedules));
-        let is_resting = stored.phase == Phase::Idle && old.failures == 0 && is_running;
-        let used_at = old.last_mint_at.unwrap_or(old.health.since);
-        let sooner = (change.shortens_keep_alive && is_resting)
-            .then(|| self.keep_alive_at(stored, old, used_at))
-            .filter(|at| *at < old.due_at);
-        if !may_be_repaired && !is_resumed && sooner.is_none() {
-            return None;
-        }
-
+        let schedule = self.scheduler(old).after_connector_change(stored, change)?;
         let mut refresh = old.clone();
-        if may_be_repaired {
-            make_due(&mut refresh, self.stamp.at);
-        }
-        if is_resumed {
-            let verdict = match refresh.last_mint_at {
-                Some(_) => Verdict::Fresh,
-                None => Verdict::Pending,
-            };
-            refresh.health = self.health(verdict, String::new(), String::new());
-        }
-        refresh.due_at = sooner.unwrap_or(refresh.due_at);
+        refresh.set_schedule(schedule);
         Some(Credential {
             refresh: Some(refresh),
             ..stored.clone()

@@ -142,7 +142,7 @@ impl Tx<'_> {
                     .account()
                     .zip(work.account.as_deref())
                     .is_none_or(|(a, b)| a == b)
-                && (other.has_working_grant() || !refresh.health.is_final);
+                && (other.has_working_grant() || !refresh.health().is_final);
             is_shared.then(|| {
                 format!(
                     "the issuer would also end the user's connection to {name}; \

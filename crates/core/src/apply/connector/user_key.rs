@@ -10,7 +10,7 @@ use super::connection::audit_description;
 use super::refusal;
 use crate::apply::Tx;
 use crate::command::{CreateProvider, Done, NewRefresh, Outcome, Refusal, SetUserKey, StaticValue};
-use crate::credential::{RefreshConfig, Verdict};
+use crate::credential::RefreshConfig;
 use crate::id::CredentialKey;
 use crate::involved::Involved;
 use crate::strategy::Strategy;
@@ -26,8 +26,8 @@ impl Tx<'_> {
             self.prepared_connection(&connector, &command.user, command.id, command.is_new)?;
 
         if command.is_new {
-            let mut refresh = self.user_refresh(&connector, &credential, pushed(), None);
-            refresh.health = self.health(Verdict::Fresh, String::new(), String::new());
+            let mut refresh = self.user_refresh(&connector, pushed(), None);
+            refresh.set_schedule(self.scheduler(&refresh).after_user_key());
             credential.refresh = Some(refresh);
         } else {
             // Older log entries still contain the replaced key.

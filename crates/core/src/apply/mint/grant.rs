@@ -6,7 +6,7 @@
 
 use crate::apply::Tx;
 use crate::command::{Done, GrantTicket, Outcome, Refusal};
-use crate::credential::{Credential, Phase, Reason, ResponseStatus, Settled, Ticket, TicketEnd};
+use crate::credential::{Credential, Phase, ResponseStatus, Settled, Ticket, TicketEnd};
 use crate::doubt;
 use crate::time::UnixMs;
 
@@ -148,12 +148,10 @@ impl Tx<'_> {
 
         // A mint for a derived credential does not affect this credential's own schedule.
         if command.derived.is_none() {
-            if refresh.health.is_final {
+            if refresh.health().is_final {
                 return Err(Refusal::Stopped);
             }
-            // This ticket fulfils an earlier request to rotate. A request during the ticket stays
-            // open.
-            refresh.due_reason = Reason::Retry;
+            refresh.set_schedule(self.scheduler(refresh).after_ticket());
         }
 
         Ok(())

@@ -35,11 +35,9 @@ use super::Tx;
 use super::refresh::change::TrialEnd;
 use crate::audit::{AuditEvent, MintEnd};
 use crate::command::{AbandonTicket, CommitMint, Done, ExpireTicket, FailMint, Outcome, Refusal};
-use crate::credential::{
-    Credential, Health, LostMint, Phase, Refresh, Settled, Ticket, TicketEnd, Verdict,
-};
+use crate::credential::{Credential, Phase, Refresh, Settled, Ticket, TicketEnd};
 use crate::id::{CredentialId, TicketId};
-use crate::mint::{FailureClass, FailureKind};
+use crate::mint::FailureClass;
 use crate::tickets::TicketStatus;
 use crate::version::Feature;
 
@@ -205,13 +203,8 @@ impl Tx<'_> {
         let refresh = credential.refresh.as_mut().ok_or(Refusal::NoRefresh)?;
         forget_loss(refresh, ticket);
 
-        // A doubt has postponed the retry, and that is no longer necessary. An earlier refusal keeps
-        // its status and its pause.
-        let is_refused = refresh.health.is_final || refresh.refused_since().is_some();
-        if matches!(credential.phase, Phase::InDoubt(_)) && !is_refused {
-            refresh.due_at = self.stamp.at;
-            let cause = "an earlier mint was abandoned before a request was sent";
-            refresh.health = self.health(Verdict::Retrying, cause.to_owned(), String::new());
+        if matches!(credential.phase, Phase::InDoubt(_)) {
+            refresh.set_schedule(self.scheduler(refresh).after_abandoned_doubt());
         }
 
         let id = credential.id.clone();
@@ -234,18 +227,6 @@ impl Tx<'_> {
         settle(&mut credential, ticket.id, TicketEnd::Voided);
         self.put_credential(credential);
         self.audit_mint(&id, ticket, MintEnd::Voided);
-    }
-
-    /// A health that begins with this command, and does not stop the mints.
-    pub(super) fn health(&self, verdict: Verdict, cause: String, remedy: String) -> Health {
-        Health {
-            verdict,
-            cause,
-            remedy,
-            since: self.stamp.at,
-            is_final: false,
-            kind: FailureKind::Other,
-        }
     }
 
     /// Writes the audit record of a mint, for the credential that was to get the token. The record
@@ -292,9 +273,4 @@ fn original_outcome(end: TicketEnd) -> Outcome {
 /// Removes the record of a lost mint that has ended after all.
 pub(super) fn forget_loss(refresh: &mut Refresh, ticket: &Ticket) {
     refresh.lost.take_if(|lost| lost.ticket == ticket.id);
-}
-
-/// Describes a lost mint, for the status of a credential.
-pub(super) fn describe_lost_mint(lost: &LostMint) -> String {
-    format!("mint {} by replica {}", lost.ticket, lost.replica)
 }

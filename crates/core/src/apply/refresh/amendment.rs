@@ -18,7 +18,6 @@
 use crate::amendment::{Amendment, Pending, Turn};
 use crate::apply::Tx;
 use crate::apply::mint::settle;
-use crate::apply::refresh::make_due;
 use crate::audit::MintEnd;
 use crate::change::TRIES_MAX;
 use crate::command::{AmendRefresh, Done, Outcome, Refusal};
@@ -46,11 +45,11 @@ impl Tx<'_> {
             settings: None,
         };
 
-        let is_healthy = refresh.failures == 0 && !refresh.health.is_final;
+        let is_healthy = refresh.failures() == 0 && !refresh.health().is_final;
         let pending = Pending {
             queue: vec![amendment],
             canaries: vec![command.credential.provider],
-            former_due: is_healthy.then_some((refresh.due_at, refresh.due_reason)),
+            former_due: is_healthy.then_some((refresh.due_at(), refresh.due_reason())),
             ..Pending::default()
         };
         let changes = refresh.change_at(self.stamp.position);
@@ -60,7 +59,7 @@ impl Tx<'_> {
         // After a restore from a backup, the refresh token may be spent, and is sent only when an
         // operator asks for it.
         if !refresh.is_restored() {
-            make_due(refresh, self.stamp.at);
+            refresh.set_schedule(self.scheduler(refresh).after_change());
         }
     }
 
@@ -271,11 +270,7 @@ impl Tx<'_> {
     ) -> Outcome {
         let mut credential = self.credential(id)?;
         let refresh = credential.refresh.as_mut().ok_or(Refusal::NoRefresh)?;
-
-        // A rotation that was requested during this mint stays due.
-        if refresh.due_reason != Reason::Rotate {
-            (refresh.due_at, refresh.due_reason) = due;
-        }
+        refresh.set_schedule(self.scheduler(refresh).after_refused_test(due));
 
         settle(&mut credential, ticket.id, TicketEnd::Failed);
         self.put_credential(credential);
@@ -290,8 +285,7 @@ impl Tx<'_> {
             .refresh
             .as_mut()
             .filter(|refresh| !refresh.is_restored())?;
-        make_due(refresh, self.stamp.at);
-        refresh.is_wanted = refresh.connector().is_some();
+        refresh.set_schedule(self.scheduler(refresh).after_rotation());
         self.put_credential(canary);
         Some(())
     }
@@ -300,7 +294,7 @@ impl Tx<'_> {
     pub(crate) fn continue_test(&mut self, id: &CredentialId) -> Option<()> {
         let client_source = self.state.credentials.get(id)?.client_source();
         let canary = self.state.canary_of(&client_source)?;
-        let is_resting = canary.phase == Phase::Idle && canary.refresh.as_ref()?.failures == 0;
+        let is_resting = canary.phase == Phase::Idle && canary.refresh.as_ref()?.failures() == 0;
         if is_resting {
             self.wake_canary(&client_source)
         } else {

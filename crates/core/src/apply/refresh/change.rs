@@ -17,17 +17,14 @@
 use std::time::Duration;
 
 use super::earlier_releases::retime_undo;
-use super::make_due;
 use crate::apply::provider::check_count;
 use crate::apply::{Tx, changed};
 use crate::audit::MintEnd;
 use crate::change::{RefreshChanges, Rejected, TRIES_MAX, Trial};
 use crate::command::{AmendRefresh, ConfigureRefresh, Done, Outcome, Refusal, ReplaceGrant};
 use crate::credential::{
-    Credential, Phase, Reason, Refresh, RefreshConfig, ResponseStatus, Settled, Ticket, TicketEnd,
-    Verdict,
+    Credential, Phase, Refresh, RefreshConfig, ResponseStatus, Settled, Ticket, TicketEnd, Verdict,
 };
-use crate::doubt::served;
 use crate::encoding::is_default;
 use crate::id::CredentialId;
 use crate::id::Position;
@@ -36,15 +33,10 @@ use crate::provider::limit;
 use crate::secret::Sealed;
 use crate::small_map::SmallMap;
 use crate::spent::REFRESH_TOKEN;
-use crate::time::millis;
 use crate::version::Feature;
 
 /// Longest `Retry-After` for which a trial waits, in milliseconds.
 const RETRY_AFTER_MAX_MS: u64 = 15_000;
-
-/// After the mint of a trial, the retry of a mint in doubt waits this long for a journal to supply
-/// the lost response.
-const JOURNAL_WAIT: Duration = Duration::from_secs(10);
 
 /// The first mint after this time removes the record of a rejected change.
 const REJECTION_SHOWN: Duration = Duration::from_secs(3_600);
@@ -140,7 +132,7 @@ impl Tx<'_> {
         // Start the trial. It takes the place of pending amendments and of an earlier trial, whose
         // secrets then have to leave the log.
         let mut provider = self.provider(id.provider)?;
-        let next = self.new_refresh(configure, None, (self.stamp.at, Reason::First));
+        let next = Refresh::new(config.clone(), material.clone(), self.stamp);
         let epoch = next.epoch;
         let refresh = credential.refresh.as_mut().ok_or(Refusal::NoRefresh)?;
         self.cancel_amendments(refresh);
@@ -197,7 +189,7 @@ impl Tx<'_> {
         // case, the only thing left to do is to clear the rejection of an earlier change.
         let is_changed =
             changes_request || *old != *config || command.expires_at.is_some() || command.withdraws;
-        let retries = command.retries && refresh.failures > 0;
+        let retries = command.retries && refresh.failures() > 0;
         // After a restore, the refresh token may be spent, so only an operator resumes the mints.
         let mints = (changes_request || retries || retimes_key_command(&old, config))
             && !refresh.is_restored();
@@ -211,7 +203,7 @@ impl Tx<'_> {
             mints,
             // Whether the stored refresh is worth keeping in case the change fails.
             has_fallback: testing == Testing::Always
-                || (is_working && refresh.health.verdict != Verdict::Misconfigured),
+                || (is_working && refresh.health().verdict != Verdict::Misconfigured),
         };
 
         // Queue the change as an amendment, which a mint has to test, or else apply it now. An undo
@@ -275,12 +267,10 @@ impl Tx<'_> {
         expiries.retain(|name, _| !command.material.contains_key(name));
         self.set_given_expiry(&mut credential, command);
 
-        // Without a mint now, only a regular due time follows the new timing. One with another
-        // reason, such as a retry, stays.
         if effect.mints {
-            make_due(&mut refresh, self.stamp.at);
-        } else if effect.is_changed && refresh.due_reason == Reason::Due {
-            self.reschedule(&credential, &mut refresh);
+            refresh.set_schedule(self.scheduler(&refresh).after_change());
+        } else if effect.is_changed {
+            refresh.set_schedule(self.scheduler(&refresh).after_new_timing(&credential));
         }
 
         credential.refresh = Some(refresh);
@@ -311,30 +301,6 @@ impl Tx<'_> {
         Ok(())
     }
 
-    /// Recalculates when the current value is due for replacement, after a change of the timing.
-    fn reschedule(&self, credential: &Credential, refresh: &mut Refresh) {
-        let Some(value) = served(credential) else {
-            return;
-        };
-
-        // The next mint has to come before the token or any of the material expires.
-        let issued = self.state.date(value.issued_at);
-        let expiries = refresh.learned_expiries.values();
-        let lifetimes = expiries.map(|expiry| expiry.at.since(issued));
-        let shortest_lifetime =
-            lifetimes.fold(value.expires_at.since(value.issued_at), Duration::min);
-        let (id, generation) = (&credential.id, credential.generation);
-        let after = crate::doubt::due_after_ms(
-            self.state,
-            &refresh.config,
-            id,
-            generation,
-            millis(shortest_lifetime),
-        );
-        let interval = refresh.config.key_interval().unwrap_or(Duration::MAX);
-        refresh.due_at = value.issued_at + Duration::from_millis(after).min(interval);
-    }
-
     /// Replaces the refresh by its trial, whose mint is about to be committed.
     pub(crate) fn adopt_trial(&mut self, credential: &mut Credential) {
         let Some(mut old) = credential.refresh.take() else {
@@ -345,35 +311,34 @@ impl Tx<'_> {
         // The new refresh inherits limits and history from the old one, and the edits that were
         // waiting for this trial.
         credential.refresh = Some(match trial {
-            Some(trial) => Refresh {
-                early_from: old.early_from,
-                unrecorded: old.unrecorded,
-                narrowed: old.narrowed_at(&trial.refresh.config),
-                spent: old.spent.as_ref().map(|spent| spent.inherited()),
-                changes: old.changes.and_then(|changes| {
-                    let position = trial.refresh.revision();
+            Some(trial) => {
+                let mut next = trial.refresh;
+                next.inherit(&old);
+                let position = next.revision();
+                next.changes = old.changes.and_then(|changes| {
                     let waiting = Some(changes.waiting.filter(|w| w.asked == position)?);
                     Some(Box::new(RefreshChanges {
                         position,
                         waiting,
                         ..RefreshChanges::default()
                     }))
-                }),
-                ..trial.refresh
-            },
+                });
+                next
+            }
             None => old,
         });
         self.require_log_purge();
     }
 
-    /// Remembers the token that a committed mint has spent, and confirms the change that it has
-    /// tested.
-    pub(crate) fn after_commit(
+    /// Stores the new material of a mint, remembers the token that it has spent, and confirms the
+    /// change that it has tested.
+    pub(crate) fn store_material(
         &mut self,
         refresh: &mut Refresh,
         ticket: &Ticket,
         mint: &SealedMint,
     ) {
+        refresh.material.extend(mint.new_material.clone());
         refresh.superseded = None;
         if let Some(token) = mint.spent.filter(|_| self.state.has(Feature::SpentTokens)) {
             refresh.spent.get_or_insert_default().record(token);
@@ -427,17 +392,15 @@ impl Tx<'_> {
             }
             TrialEnd::Failed(failure) => {
                 let next = &mut trial.refresh;
-                next.failures += 1;
-                let wait_ms = failure.retry_after_ms.unwrap_or(0);
-                let backoff_ms = self.settings().backoff_base_ms << (next.failures - 1);
-                next.due_at = self.stamp.at + Duration::from_millis(wait_ms.max(backoff_ms));
+                next.set_schedule(self.scheduler(next).after_failed_trial(failure));
 
+                let wait_ms = failure.retry_after_ms.unwrap_or(0);
                 let is_temporary = matches!(
                     failure.class,
                     FailureClass::Unsent | FailureClass::Transient | FailureClass::Throttled
                 );
                 let is_retried =
-                    is_temporary && next.failures < TRIES_MAX && wait_ms <= RETRY_AFTER_MAX_MS;
+                    is_temporary && next.failures() < TRIES_MAX && wait_ms <= RETRY_AFTER_MAX_MS;
                 let cause = failure.cause.clone();
                 let audited = MintEnd::Failed(cause.clone());
                 (TicketEnd::Failed, audited, (!is_retried).then_some(cause))
@@ -447,14 +410,11 @@ impl Tx<'_> {
             self.reject_trial(refresh, cause);
         }
 
-        // No journal could settle the doubt during the trial's ticket, so a replica that has
-        // returned gets some time for that.
         if let Phase::InDoubt(doubt) = &credential.phase
             && doubt.waits()
             && !doubt.is_lost()
         {
-            let wait = JOURNAL_WAIT.min(Duration::from_millis(self.settings().doubt_wait_ms));
-            refresh.due_at = refresh.due_at.max(self.stamp.at + wait);
+            refresh.set_schedule(self.scheduler(refresh).after_trial_during_doubt());
         }
 
         credential.settled = Some(Box::new(Settled {

@@ -13,29 +13,21 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::{drop_doubt, make_due};
+use super::drop_doubt;
 use crate::apply::mint::{forget_loss, settle};
 use crate::apply::provider::check_count;
 use crate::apply::{Tx, connector};
-use crate::attachment::{
-    Attachment, NARROWINGS_MAX, Narrowed, SESSION_NAME, SHRINKS, SHRINKS_REMEDY, UNUSED_MAX,
-};
+use crate::attachment::{Attachment, NARROWINGS_MAX, Narrowed, SESSION_NAME, UNUSED_MAX};
 use crate::audit::MintEnd;
-use crate::command::{CommitMint, ConfigureRefresh, Done, FailMint, Kind, Outcome, Refusal};
-use crate::credential::{
-    Credential, Phase, Reason, Refresh, RefreshConfig, Ticket, TicketEnd, Verdict,
-};
+use crate::command::{CommitMint, Done, FailMint, Kind, Outcome, Refusal};
+use crate::credential::{Credential, Phase, Refresh, RefreshConfig, Ticket, TicketEnd, Verdict};
 use crate::derived;
 use crate::id::{CredentialId, CredentialKey, Generation, ProviderId};
 use crate::mint::{Failure, FailureClass, SealedMint};
 use crate::record::Key;
+use crate::schedule::Obstacle;
 use crate::time::UnixMs;
 use crate::version::Feature;
-
-/// The cause and the remedy in the status of a child that its parent can no longer mint.
-const ORPHANED: &str =
-    "the credential that it narrows has no refresh, or one with another strategy";
-const ORPHANED_REMEDY: &str = "configure that refresh again, or detach the provider";
 
 impl Tx<'_> {
     /// Checks that the narrowing that a sandbox or a client asks for is possible.
@@ -243,12 +235,10 @@ impl Tx<'_> {
         let running = derived::borrowers(self.state, parent).filter(|child| child.due().is_some());
         for mut child in Vec::from_iter(running.map(|child| child.as_ref().clone())) {
             if let Some(refresh) = &mut child.refresh {
-                refresh.health = self.health(
-                    Verdict::Misconfigured,
-                    SHRINKS.to_owned(),
-                    SHRINKS_REMEDY.to_owned(),
+                refresh.set_schedule(
+                    self.scheduler(refresh)
+                        .after_obstacle(Obstacle::ShrinksParent),
                 );
-                refresh.health.is_final = true;
             }
             self.put_credential(child);
         }
@@ -272,7 +262,7 @@ impl Tx<'_> {
             Some(config) if is_same_grant => {
                 // A change of the request needs a new token, but a change of the timing does not.
                 if refresh.config.with_timing_of(&config) != config {
-                    make_due(refresh, self.stamp.at);
+                    refresh.set_schedule(self.scheduler(refresh).after_change());
                 }
                 refresh.config = config.interned();
             }
@@ -281,10 +271,9 @@ impl Tx<'_> {
             None => {
                 let config = refresh.config.as_ref().clone();
                 self.configure_derived(&mut child, config);
-                let (cause, remedy) = (ORPHANED.to_owned(), ORPHANED_REMEDY.to_owned());
                 if let Some(refresh) = &mut child.refresh {
-                    refresh.health = self.health(Verdict::Misconfigured, cause, remedy);
-                    refresh.health.is_final = true;
+                    refresh
+                        .set_schedule(self.scheduler(refresh).after_obstacle(Obstacle::Orphaned));
                 }
             }
         }
@@ -299,13 +288,12 @@ impl Tx<'_> {
         let strategy = parent.refresh.as_ref().map(|r| r.config.strategy);
         let failing = derived::children(self.state, &parent.id)
             .filter(|child| child.narrowing().map(|n| n.strategy) == strategy)
-            .filter(|child| child.refresh.iter().any(|r| r.failures > 0));
+            .filter(|child| child.refresh.iter().any(|r| r.failures() > 0));
         let failing: Vec<_> = failing.map(|child| child.as_ref().clone()).collect();
 
         for mut child in failing {
             if let Some(refresh) = &mut child.refresh {
-                refresh.due_at = refresh.due_at.min(self.stamp.at);
-                refresh.health.is_final = false;
+                refresh.set_schedule(self.scheduler(refresh).after_parent_success());
             }
             self.put_credential(child);
         }
@@ -313,17 +301,9 @@ impl Tx<'_> {
 
     /// Gives a child a new configuration without material, and makes its first mint due.
     fn configure_derived(&self, child: &mut Credential, config: RefreshConfig) {
-        let command = ConfigureRefresh {
-            credential: child.id.clone(),
-            config,
-            material: BTreeMap::new(),
-            expires_at: None,
-        };
-        let due = (self.stamp.at, Reason::First);
-        child.refresh = Some(Refresh {
-            is_unused: child.is_unused(),
-            ..self.new_refresh(&command, child.refresh.as_ref(), due)
-        });
+        let mut refresh = self.new_refresh(&config, &BTreeMap::new(), child);
+        refresh.is_unused = child.is_unused();
+        child.refresh = Some(refresh);
         drop_doubt(child);
     }
 
@@ -348,7 +328,7 @@ impl Tx<'_> {
         }
 
         if let Some(refresh) = &mut child.refresh {
-            (refresh.due_at, refresh.due_reason) = (self.stamp.at, Reason::Retry);
+            refresh.set_schedule(self.scheduler(refresh).after_borrowed_ticket());
         }
         self.put_credential(child);
         Ok(())
@@ -364,8 +344,7 @@ impl Tx<'_> {
         mint: &SealedMint,
     ) -> Outcome {
         let mut refresh = parent.refresh.take().ok_or(Refusal::NoRefresh)?;
-        refresh.material.extend(mint.new_material.clone());
-        self.after_commit(&mut refresh, ticket, mint);
+        self.store_material(&mut refresh, ticket, mint);
         self.suspect_shrinking(&mut refresh, &ticket.subject(&parent.id), mint);
 
         let id = parent.id.clone();
@@ -413,14 +392,14 @@ impl Tx<'_> {
         let mut refresh = parent.refresh.take().ok_or(Refusal::NoRefresh)?;
         let mut failure = failure.clone();
         let child = self.state.credentials.get(&ticket.subject(&parent.id));
-        let has_failed = child.is_some_and(|c| c.refresh.iter().any(|r| r.failures > 0));
+        let has_failed = child.is_some_and(|c| c.refresh.iter().any(|r| r.failures() > 0));
 
         // Some issuers refuse a scope with `invalid_grant`. A mint of the parent tells whether the
         // grant has ended.
         if failure.class == FailureClass::GrantRefused {
             failure.class = FailureClass::ConfigRefused;
             if !has_failed {
-                refresh.due_at = refresh.due_at.min(self.stamp.at);
+                refresh.set_schedule(self.scheduler(&refresh).after_suspicion());
             }
         }
 
@@ -446,10 +425,8 @@ impl Tx<'_> {
         end: fn(Generation) -> TicketEnd,
     ) {
         forget_loss(&mut refresh, ticket);
-        if matches!(parent.phase, Phase::InDoubt(_)) && !refresh.health.is_final {
-            refresh.due_at = self.stamp.at;
-            let cause = "the outcome of a mint in doubt has arrived".to_owned();
-            refresh.health = self.health(Verdict::Retrying, cause, String::new());
+        if matches!(parent.phase, Phase::InDoubt(_)) {
+            refresh.set_schedule(self.scheduler(&refresh).after_doubt_for_child());
         }
 
         let child = self.state.credentials.get(&ticket.subject(&parent.id));
@@ -497,8 +474,8 @@ fn is_reusable(child: &Credential, now: UnixMs) -> bool {
                 .narrowing()
                 .is_some_and(|n| !n.values.contains_key(SESSION_NAME))
             && child.phase == Phase::Idle
-            && refresh.health.verdict == Verdict::Fresh
-            && now < refresh.due_at
+            && refresh.health().verdict == Verdict::Fresh
+            && now < refresh.due_at()
             && !value.is_expired(now)
     })
 }

@@ -20,22 +20,15 @@
 use std::time::Duration;
 
 use crate::apply::Tx;
-use crate::apply::mint::describe_lost_mint;
 use crate::audit::MintEnd;
 use crate::command::{Done, Outcome, Refusal};
-use crate::credential::{
-    Credential, Doubt, Phase, Reason, Refresh, ResponseStatus, Ticket, Verdict,
-};
-use crate::derived;
-use crate::doubt::{self, GraceWindow, served};
+use crate::credential::{Credential, Doubt, Phase, ResponseStatus, Ticket, Verdict};
 use crate::id::{CredentialId, ReplicaId};
 use crate::mint::Failure;
-use crate::refresh::{self, RETRY_AFTER_MAX_MS};
+use crate::refresh::RETRY_AFTER_MAX_MS;
 use crate::time::UnixMs;
 use crate::version::Feature;
-
-/// The remedy while a mint waits for its retry, and no journal has the response.
-const NO_JOURNAL: &str = "wait: the old refresh token is tried once more before the access token expires, or at once after a `rotate`; if the issuer has replaced it, authorize again";
+use crate::{derived, doubt};
 
 impl Tx<'_> {
     /// Records that the outcome of a mint is unknown, and sets the time of the retry and the
@@ -55,12 +48,6 @@ impl Tx<'_> {
             ResponseStatus::Unknown
         };
 
-        // Earlier releases counted only expired tickets as failures here, and all replicas must
-        // count alike during an upgrade.
-        if failure.is_none() || self.state.has(Feature::DoubtRecovery) {
-            refresh.failures = refresh.failures.saturating_add(1);
-        }
-
         // A derived credential that mints under these tickets may already be without a token.
         // Replicas below this feature level do not look at that.
         let is_wanted = self.state.has(Feature::FairQueues)
@@ -78,29 +65,11 @@ impl Tx<'_> {
         if consumes_material {
             refresh.lost.get_or_insert_with(|| Box::new(doubt.lost()));
         }
-        if refresh.due_reason != Reason::Rotate {
-            refresh.due_reason = Reason::AfterDoubt;
-        }
-        self.plan_retry(&credential, &mut refresh, &mut doubt);
-
-        // The status is `InDoubt` only if the retry has to wait, because it could harm the grant.
-        let expired = "the mint did not end before its ticket expired";
-        let (cause, remedy) = failure.map_or((expired, ""), |f| (&f.cause, &f.remedy));
-        refresh.health = if doubt.waits() {
-            self.health(
-                Verdict::InDoubt,
-                format!("{cause}; {}", describe_lost_mint(&doubt.lost())),
-                match remedy {
-                    "" => usual_remedy(&doubt),
-                    remedy => remedy.to_owned(),
-                },
-            )
-        } else if refresh.refused_since().is_some() {
-            // A lost response is no evidence against an earlier refusal.
-            refresh.health.clone()
-        } else {
-            self.health(Verdict::Retrying, cause.to_owned(), String::new())
-        };
+        doubt.until = doubt::until(self.state, &credential, &refresh, &doubt, self.stamp.at);
+        refresh.set_schedule(
+            self.scheduler(&refresh)
+                .after_doubt(&credential, &doubt, failure),
+        );
 
         let id = credential.id.clone();
         let ticket = doubt.ticket.clone();
@@ -130,26 +99,6 @@ impl Tx<'_> {
         }
     }
 
-    /// Sets the time of the retry: the end of the wait if a retry could harm the grant, and
-    /// otherwise after the usual backoff, within the grace period if possible.
-    fn plan_retry(&self, credential: &Credential, refresh: &mut Refresh, doubt: &mut Doubt) {
-        let now = self.stamp.at;
-        doubt.until = doubt::until(self.state, credential, refresh, doubt, now);
-        if doubt.waits() {
-            refresh.due_at = doubt.until;
-            return;
-        }
-
-        let (id, attempt) = (&credential.id, credential.attempt.0);
-        let (settings, failures) = (self.settings(), refresh.failures.max(1));
-        let served = served(credential);
-        let backoff = refresh::retry_at(&settings, id, attempt, failures, now, served, 0);
-        refresh.due_at = match GraceWindow::after_lost_mint(self.state, refresh) {
-            Some(window) if now <= window.last_start => window.limit(backoff, now),
-            Some(_) | None => backoff,
-        };
-    }
-
     /// Calculates the retry of a doubt again, after its replay policy or the status of its response
     /// has changed.
     pub(crate) fn reconsider_doubt(&self, credential: &mut Credential) {
@@ -157,17 +106,8 @@ impl Tx<'_> {
         if let (Phase::InDoubt(doubt), Some(refresh)) =
             (&mut credential.phase, &mut credential.refresh)
         {
-            self.plan_retry(&before, refresh, doubt);
-
-            // Whoever has asked for the retry has to see that it is under way. Otherwise the status
-            // changes with the retry's result.
-            if doubt.is_wanted && !doubt.waits() && refresh.health.verdict == Verdict::InDoubt {
-                refresh.health = self.health(
-                    Verdict::Retrying,
-                    refresh.health.cause.clone(),
-                    String::new(),
-                );
-            }
+            doubt.until = doubt::until(self.state, &before, refresh, doubt, self.stamp.at);
+            refresh.set_schedule(self.scheduler(refresh).after_changed_doubt(&before, doubt));
         }
     }
 
@@ -228,10 +168,9 @@ impl Tx<'_> {
         };
 
         doubt.response = response;
-        let remedy = failure.map(|f| f.remedy.clone()).filter(|r| !r.is_empty());
-        let remedy = remedy.unwrap_or_else(|| usual_remedy(doubt));
-        if refresh.health.verdict == Verdict::InDoubt {
-            refresh.health.remedy = remedy;
+        let remedy = doubt.remedy(failure);
+        if refresh.health().verdict == Verdict::InDoubt {
+            refresh.set_remedy(remedy);
         }
 
         self.reconsider_doubt(&mut credential);
@@ -249,34 +188,5 @@ impl Tx<'_> {
                 self.give_up_journal(credential.as_ref().clone(), None);
             }
         }
-    }
-
-    /// Reschedules the next mint after a failed retry: within the issuer's grace period if that is
-    /// still possible, and otherwise shortly before the access token expires.
-    pub(crate) fn keep_to_grace(&self, credential: &Credential, refresh: &mut Refresh) {
-        let Some(window) = GraceWindow::after_lost_mint(self.state, refresh) else {
-            return;
-        };
-        let (now, due_at) = (self.stamp.at, refresh.due_at);
-        refresh.due_at = if now <= window.last_start {
-            window.limit(due_at, now)
-        } else {
-            // The failed retry has ended the doubt, so only the token's expiry decides.
-            let open_doubt = None;
-            let last_resort = |token| doubt::postponement_end(self.state, token, open_doubt);
-            served(credential).map_or(due_at, |token| last_resort(token).max(due_at))
-        };
-    }
-}
-
-/// What the status advises an operator to do, unless the failure has its own remedy.
-fn usual_remedy(doubt: &Doubt) -> String {
-    if doubt.is_lost() {
-        NO_JOURNAL.to_owned()
-    } else {
-        format!(
-            "start replica {} again with its disk; otherwise the old token is tried once at the end of the waiting time",
-            doubt.ticket.owner
-        )
     }
 }

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 
 use crate::apply::Tx;
 use crate::change::RefreshChanges;
-use crate::credential::{Credential, Reason, Refresh, RefreshConfig, Ticket};
+use crate::credential::{Credential, Refresh, RefreshConfig, Ticket};
 use crate::mint::Failure;
 use crate::small_map::SmallMap;
 use crate::spent::REFRESH_TOKEN;
@@ -49,8 +49,8 @@ impl Tx<'_> {
             attempt: credential.attempt,
             config: refresh.config.as_ref().clone(),
             material,
-            due: (refresh.due_at, refresh.due_reason),
-            health: refresh.health.clone(),
+            due: (refresh.due_at(), refresh.due_reason()),
+            health: refresh.health().clone(),
         })
     }
 
@@ -88,15 +88,26 @@ impl Tx<'_> {
         material.extend(token.map(|token| (REFRESH_TOKEN.to_owned(), token)));
         refresh.material = SmallMap::from(material);
         refresh.config = undo.config.interned();
-        refresh.health = undo.health;
-
-        // A rotation that was requested during the mint stays due.
-        if refresh.due_reason != Reason::Rotate {
-            (refresh.due_at, refresh.due_reason) = undo.due;
-        }
+        refresh.set_schedule(self.scheduler(refresh).after_undo(undo.due, undo.health));
 
         self.reject(refresh, undo.asked, failure.cause.clone());
         true
+    }
+
+    /// Retries the refreshes that a refusal stopped before the cluster had feature level 6. A derived
+    /// credential needs nothing here, because it is retried when its parent has minted.
+    pub(crate) fn resume_refused_refreshes(&mut self) {
+        for stored in self.state.credentials.clone().values() {
+            if let Some(old) = stored.refresh.as_ref().filter(|_| !stored.is_derived())
+                && let Some(schedule) = self.scheduler(old).after_upgrade_to_retries()
+            {
+                let mut refresh = old.clone();
+                refresh.set_schedule(schedule);
+                let mut credential = Credential::clone(stored);
+                credential.refresh = Some(refresh);
+                self.put_credential(credential);
+            }
+        }
     }
 }
 

@@ -4,13 +4,11 @@
 //! Such a command, for example `op read`, takes the place of an issuer: each mint is one *run* of
 //! it. A run often prints the same key as before.
 
-use std::time::Duration;
-
 use crate::apply::{Tx, changed};
 use crate::command::{Outcome, ReportKey};
-use crate::credential::{Credential, Reason, Refresh, Ticket};
+use crate::credential::{Credential, Refresh, Ticket};
 use crate::mint::SealedMint;
-use crate::refresh::{LIFETIME_MAX_MS, due_after_ms};
+use crate::refresh::LIFETIME_MAX_MS;
 use crate::refused_key::KeyOutcome;
 
 impl Tx<'_> {
@@ -38,15 +36,15 @@ impl Tx<'_> {
         changed(true)
     }
 
-    /// Stores the key that a command has printed, and schedules its next run. An unchanged key keeps
-    /// its generation, so that no reader is woken up.
+    /// Stores the key that a command has printed, and returns its lifetime in milliseconds. An
+    /// unchanged key keeps its generation, so that no reader is woken up.
     pub(crate) fn store_key(
         &mut self,
         credential: &mut Credential,
-        refresh: &mut Refresh,
+        refresh: &Refresh,
         ticket: &Ticket,
         mint: &SealedMint,
-    ) {
+    ) -> Option<u64> {
         let stated = mint
             .lifetime_ms
             .into_iter()
@@ -72,26 +70,10 @@ impl Tx<'_> {
             }
         }
 
-        // A request during this run stays due, because the command may have read the key before it.
-        let is_reported = refresh.due_reason == Reason::Rejected && mint.is_unchanged;
-        if is_reported || refresh.due_reason == Reason::Rotate {
-            return;
+        // If a refused key is still the current one and no run follows, operators get the warning.
+        if !refresh.has_open_request(mint) {
+            credential.confirm_refusal(self.stamp);
         }
-
-        // If a refused key is still the current one, operators get the warning now.
-        credential.confirm_refusal(self.stamp);
-
-        let before_expiry = due_after_ms(
-            &refresh.config,
-            &credential.id,
-            credential.generation,
-            lifetime_ms.unwrap_or(LIFETIME_MAX_MS),
-        );
-        let interval = refresh.config.key_interval().unwrap_or(Duration::MAX);
-        self.schedule(
-            refresh,
-            ticket,
-            interval.min(Duration::from_millis(before_expiry)),
-        );
+        lifetime_ms
     }
 }

@@ -3,10 +3,9 @@
 //! The result of a mint becomes the credential's *value*.
 //!
 //! The submodules handle what else can happen to a refresh, such as changes that need a test, mints
-//! in doubt, backoff and revocation.
+//! in doubt and revocation.
 
 mod amendment;
-mod backoff;
 pub(crate) mod change;
 pub(crate) mod derived;
 pub(crate) mod doubt;
@@ -21,7 +20,6 @@ mod superseded;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
 
 use super::provider::{check_count, insert_key, unique_variables};
 use super::{Tx, changed};
@@ -29,15 +27,10 @@ use crate::command::{
     ConfigureRefresh, DeleteRefresh, Done, Kind, MintEarly, Outcome, Refusal, ReplaceMaterial,
     RotateCredential, ValueEnd,
 };
-use crate::credential::{
-    Credential, Early, Health, Phase, Reason, Refresh, Settled, TicketEnd, Verdict,
-};
-use crate::id::AuthorizationEpoch;
-use crate::mint::FailureKind;
+use crate::credential::{Credential, Early, Phase, Refresh, RefreshConfig, Settled, TicketEnd};
 use crate::provider::limit;
-use crate::refresh;
+use crate::secret::Sealed;
 use crate::spent::REFRESH_TOKEN;
-use crate::time::{UnixMs, millis};
 use crate::version::Feature;
 
 impl Tx<'_> {
@@ -86,16 +79,14 @@ impl Tx<'_> {
 
         // Test a new configuration with an immediate mint, unless the operator has confirmed the
         // current value by giving its expiry.
-        let due = match (&credential.value, expires_at) {
-            (Some(_), Some(Some(end))) => {
-                let left = millis(end.since(self.date()));
-                let after =
-                    crate::doubt::due_after_ms(self.state, config, id, credential.generation, left);
-                (self.stamp.at + Duration::from_millis(after), Reason::Due)
-            }
-            _ => (self.stamp.at, Reason::First),
-        };
-        let mut refresh = self.new_refresh(command, credential.refresh.as_ref(), due);
+        let mut refresh = self.new_refresh(config, material, &credential);
+        if let (Some(_), Some(Some(end))) = (&credential.value, expires_at) {
+            let left = end.since(self.date());
+            refresh.set_schedule(
+                self.scheduler(&refresh)
+                    .after_given_expiry(&credential, left),
+            );
+        }
         let epoch = refresh.epoch;
 
         // Edits that move the credential to another server may be waiting for its next value. They
@@ -133,47 +124,19 @@ impl Tx<'_> {
         Ok(Done::Configured(epoch))
     }
 
-    /// Returns the refresh that `command` configures. It inherits the limits and history that must
-    /// outlast the `old` one.
-    pub(super) fn new_refresh(
+    /// Returns a new refresh for `credential`, which inherits from its present one.
+    fn new_refresh(
         &self,
-        command: &ConfigureRefresh,
-        old: Option<&Refresh>,
-        (due_at, due_reason): (UnixMs, Reason),
+        config: &RefreshConfig,
+        material: &BTreeMap<String, Sealed>,
+        credential: &Credential,
     ) -> Refresh {
-        Refresh {
-            config: command.config.clone().interned(),
-            material: command.material.clone().into(),
-            epoch: AuthorizationEpoch(self.stamp.position.0),
-            due_at,
-            // The limit for requests of sandboxes continues after a reconfiguration.
-            early_from: old.map_or(UnixMs(0), |r| r.early_from),
-            due_reason,
-            failures: 0,
-            health: Health {
-                verdict: Verdict::Pending,
-                cause: String::new(),
-                remedy: String::new(),
-                since: self.stamp.at,
-                is_final: false,
-                kind: FailureKind::Other,
-            },
-            last_mint_at: old.and_then(|r| r.last_mint_at),
-            lost: None,
-            learned_expiries: BTreeMap::new().into(),
-            pending_revocation: None,
-            unrecorded: old.map_or(0, |r| r.unrecorded),
-            spent: old.and_then(|r| Some(r.spent.as_ref()?.inherited())),
-            changes: None,
-            usage: None,
-            is_wanted: false,
-            is_unused: false,
-            narrowed: old.and_then(|old| old.narrowed_at(&command.config)),
-            granted: None,
-            awaits_recovery: false,
-            backoff: None,
-            superseded: None,
+        let mut refresh = Refresh::new(config.clone(), material.clone(), self.stamp);
+        if let Some(old) = &credential.refresh {
+            refresh.inherit(old);
+            refresh.last_mint_at = old.last_mint_at;
         }
+        refresh
     }
 
     /// Replaces the named entries of the secret material, keeps the others, and makes the next mint
@@ -206,7 +169,7 @@ impl Tx<'_> {
             limit::MATERIAL,
         )?;
 
-        make_due(refresh, self.stamp.at);
+        refresh.set_schedule(self.scheduler(refresh).after_change());
         self.require_log_purge();
         self.audit_change("replace-material", id);
         self.put_credential(credential);
@@ -224,8 +187,7 @@ impl Tx<'_> {
             return Err(Refusal::Pushed);
         }
 
-        make_due(refresh, self.stamp.at);
-        refresh.is_wanted = self.marks_demand(refresh);
+        refresh.set_schedule(self.scheduler(refresh).after_rotation());
         if let Some(pending) = refresh.pending_mut() {
             // The operator wants a token even if the amendment is rejected.
             pending.former_due = None;
@@ -258,7 +220,7 @@ impl Tx<'_> {
 
         // No mint can replace this token, so the API's refusal is only recorded.
         if early == Early::Irreplaceable {
-            credential.count_refusal(self.stamp, self.storable(FailureKind::RefusedByApi));
+            credential.count_refusal(self.state, self.stamp);
             self.audit_routine_change(
                 "report-refusal",
                 format_args!("{id} generation {generation}"),
@@ -267,23 +229,16 @@ impl Tx<'_> {
             return changed(true);
         }
 
-        let value = credential.value.as_ref();
-        let lifetime = value.and_then(|v| Some(v.expires_at?.since(v.issued_at)));
-        let refresh = credential.refresh.as_mut().ok_or(Refusal::NoRefresh)?;
-        refresh.due_at = now;
-        refresh.due_reason = early.into();
-        refresh.is_wanted = self.marks_demand(refresh);
-        refresh.early_from = now + refresh::early_gap(lifetime);
+        let mut refresh = credential.refresh.take().ok_or(Refusal::NoRefresh)?;
+        refresh.set_schedule(
+            self.scheduler(&refresh)
+                .after_early_request(&credential, early),
+        );
+        credential.refresh = Some(refresh);
 
         self.audit_change("mint-early", format_args!("{id} generation {generation}"));
         self.put_credential(credential);
         changed(true)
-    }
-
-    /// Whether a requested mint is marked as wanted. That matters for the users of a connector: it
-    /// queues the mint ahead of those that only keep idle grants from expiring.
-    fn marks_demand(&self, refresh: &Refresh) -> bool {
-        refresh.connector().is_some() && self.state.has(Feature::FairQueues)
     }
 
     /// Deletes the material. The value stays until its expiry.
@@ -306,18 +261,6 @@ impl Tx<'_> {
         self.put_credential(credential);
         changed(true)
     }
-}
-
-/// Makes the next mint due, even if the refresh had stopped or was refused.
-pub(super) fn make_due(refresh: &mut Refresh, at: UnixMs) {
-    refresh.due_at = at;
-    refresh.due_reason = Reason::Rotate;
-    if refresh.health.is_final || refresh.is_grant_refused() {
-        refresh.health.is_final = false;
-        refresh.health.verdict = Verdict::Retrying;
-        refresh.health.since = at;
-    }
-    refresh.backoff = None;
 }
 
 /// Gives up a mint in doubt when its refresh is replaced or deleted. The request is over, because

@@ -11,7 +11,6 @@
 
 use std::time::Duration;
 
-use super::make_due;
 use super::revocation::minted_value;
 use crate::apply::Tx;
 use crate::credential::{Credential, PendingRevocation, Refresh, RefreshConfig};
@@ -78,9 +77,9 @@ impl Tx<'_> {
             if let Some(refresh) = child
                 .refresh
                 .as_mut()
-                .filter(|refresh| !refresh.health.is_final)
+                .filter(|refresh| !refresh.health().is_final)
             {
-                make_due(refresh, self.stamp.at);
+                refresh.set_schedule(self.scheduler(refresh).after_change());
                 self.put_credential(child);
             }
         }

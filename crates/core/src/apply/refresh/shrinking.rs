@@ -9,17 +9,14 @@
 use crate::apply::Tx;
 use crate::attachment::{NarrowedGrant, SCOPE};
 use crate::connector::LOGIN_SCOPE;
-use crate::credential::{Refresh, Verdict};
+use crate::credential::Refresh;
 use crate::granted::Scopes;
 use crate::id::CredentialId;
-use crate::mint::FailureKind;
-use crate::mint::{Failure, FailureClass, SealedMint};
+use crate::legacy_causes::failure_kind;
+use crate::mint::{Failure, FailureClass, FailureKind, SealedMint};
+use crate::schedule::Obstacle;
 use crate::spent::REFRESH_TOKEN;
 use crate::version::Feature;
-
-/// What the status advises an operator to do about a shrunk grant.
-const REMEDY: &str =
-    "log in again, and restrict tasks with `--narrow by=token-exchange` or `--access` instead";
 
 impl Tx<'_> {
     /// Makes the parent due after a mint for `child`, if that may have shrunk its grant.
@@ -72,7 +69,7 @@ impl Tx<'_> {
         let omitted: Vec<_> = omitted.map(str::to_owned).collect();
         if !omitted.is_empty() {
             parent.narrowed = Some(Box::new(NarrowedGrant::Unchecked(omitted)));
-            parent.due_at = parent.due_at.min(self.stamp.at);
+            parent.set_schedule(self.scheduler(parent).after_suspicion());
         }
     }
 
@@ -112,18 +109,14 @@ impl Tx<'_> {
             // The issuer refuses the full set of scopes, so all that were left out count as lost.
             Err(f)
                 if f.class == FailureClass::ConfigRefused
-                    && self.kind_of(f) == FailureKind::InvalidScope => {}
+                    && failure_kind(self.state, f) == FailureKind::InvalidScope => {}
             Err(_) => return,
         }
 
         if !lost.is_empty() {
-            let cause = format!(
-                "the grant has lost the scopes {}: the issuer narrowed its refresh token together with a task's token",
-                lost.join(" ")
-            );
-            refresh.health = self.health(Verdict::NeedsReauthorization, cause, REMEDY.to_owned());
-            // If the issuer still gives a token with fewer scopes, the refresh goes on.
-            refresh.health.is_final = outcome.is_err();
+            let (scopes, mints) = (&lost[..], outcome.is_ok());
+            let obstacle = Obstacle::LostScopes { scopes, mints };
+            refresh.set_schedule(self.scheduler(refresh).after_obstacle(obstacle));
         }
 
         // With an empty list, `Shrunk` records that the issuer shrinks grants, but that this one is whole.

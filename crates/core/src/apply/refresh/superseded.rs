@@ -6,7 +6,7 @@
 use super::drop_doubt;
 use crate::apply::Tx;
 use crate::command::{Done, Outcome, Refusal};
-use crate::credential::{Credential, Doubt, LostMint, Reason, Refresh, Ticket, Verdict};
+use crate::credential::{Credential, Doubt, LostMint, Refresh, Ticket};
 use crate::mint::SealedMint;
 use crate::spent::REFRESH_TOKEN;
 use crate::superseded::Superseded;
@@ -60,8 +60,7 @@ impl Tx<'_> {
             return Err(Refusal::TicketNotCurrent);
         }
 
-        refresh.material.extend(mint.new_material.clone());
-        self.after_commit(refresh, ticket, mint);
+        self.store_material(refresh, ticket, mint);
 
         // A mint with fewer scopes may have returned a refresh token with fewer scopes.
         if ticket.derived.is_some() {
@@ -80,26 +79,12 @@ impl Tx<'_> {
 
         // The cluster from which this one was restored may have spent the new token too.
         if !refresh.is_restored() {
-            self.resume_with_late_token(refresh);
+            refresh.set_schedule(self.scheduler(refresh).after_late_response());
         }
 
         drop_doubt(&mut credential);
         self.audit_change("recover-refresh-token", &credential.id);
         self.put_credential(credential);
         Ok(Done::Settled)
-    }
-
-    /// Clears the failures of the spent refresh token, and makes the next mint due.
-    fn resume_with_late_token(&self, refresh: &mut Refresh) {
-        let cause = "the refresh token of a lost mint was recovered from a journal";
-        refresh.health = self.health(Verdict::Retrying, cause.to_owned(), String::new());
-        refresh.failures = 0;
-        refresh.backoff = None;
-
-        refresh.is_wanted = self.marks_demand(refresh);
-        refresh.due_at = self.stamp.at;
-        if refresh.due_reason != Reason::Rotate {
-            refresh.due_reason = Reason::AfterDoubt;
-        }
     }
 }

@@ -61,7 +61,7 @@ impl<'a> Summary<'a> {
             };
             let summary = all.entry(connector).or_default();
             summary.refused_keys += u64::from(credential.key_refusal().is_some());
-            match refresh.health.verdict {
+            match refresh.health().verdict {
                 Verdict::Fresh | Verdict::Pending => continue,
                 Verdict::NeedsReauthorization if !refresh.is_restored() => summary.ended += 1,
                 verdict => {
@@ -83,7 +83,7 @@ impl<'a> Summary<'a> {
     /// Whether an operator has to act on a problem. It is normal for some users to revoke their
     /// grants.
     pub fn is_serious(&self, Problem { refresh, .. }: &Problem<'_>) -> bool {
-        match refresh.health.verdict {
+        match refresh.health().verdict {
             _ if refresh.is_restored() => true,
             Verdict::Misconfigured => true,
             Verdict::NeedsReauthorization => self.ended >= USERS_MIN && self.ended * 2 >= self.all,
@@ -95,7 +95,7 @@ impl<'a> Summary<'a> {
 
     /// Adds a connection to the problem with the same verdict and cause, or starts a new problem.
     fn count(&mut self, example: ProviderId, refresh: &'a Refresh) {
-        let kind = |r: &Refresh| (r.health.verdict, r.is_restored());
+        let kind = |r: &Refresh| (r.health().verdict, r.is_restored());
         let similar = self
             .problems
             .iter_mut()
@@ -117,9 +117,9 @@ impl<'a> Summary<'a> {
 /// The beginning of the cause, without the details, which often contain a request id. `None` for a
 /// mint in doubt, so that all of those form one group.
 fn headline(refresh: &Refresh) -> Option<&str> {
-    let is_doubt = refresh.health.verdict == Verdict::InDoubt;
+    let is_doubt = refresh.health().verdict == Verdict::InDoubt;
     refresh
-        .health
+        .health()
         .cause
         .split([':', ';', '('])
         .next()

@@ -118,7 +118,7 @@ impl Credential {
     /// Whether it is a connection that has no live token because nobody has asked for one.
     pub fn is_idle(&self, now: UnixMs) -> bool {
         let is_resting = self.refresh.as_ref().is_some_and(|refresh| {
-            refresh.failures == 0 && !refresh.health.is_final && now < refresh.due_at
+            refresh.failures() == 0 && !refresh.health().is_final && now < refresh.due_at()
         });
         is_resting
             && self.is_connection()
@@ -131,18 +131,18 @@ impl Credential {
     /// credentials, and if the mint is due before that time anyway.
     pub fn wanted_from(&self, state: &State) -> Option<UnixMs> {
         let refresh = self.refresh.as_ref()?;
-        if self.phase != Phase::Idle || refresh.health.is_final || self.waits_for_request() {
+        if self.phase != Phase::Idle || refresh.health().is_final || self.waits_for_request() {
             return None;
         }
 
-        let from = if refresh.failures > 0 {
+        let from = if refresh.failures() > 0 {
             self.retry_wanted_from()?
         } else if self.is_connection() && !self.is_user_key() {
             self.replacement_wanted_from(state, refresh)
         } else {
             return None;
         };
-        (from < refresh.due_at).then_some(from)
+        (from < refresh.due_at()).then_some(from)
     }
 
     /// When the token of a connection is due for replacement by the rules for an ordinary provider.
@@ -162,13 +162,13 @@ impl Credential {
     /// Whether a read at `now` has to bring the next mint forward.
     pub fn is_wanted_at(&self, state: &State, now: UnixMs) -> bool {
         self.wanted_from(state).is_some_and(|from| from <= now)
-            && self.refresh.iter().all(|refresh| now < refresh.due_at)
+            && self.refresh.iter().all(|refresh| now < refresh.due_at())
     }
 
     /// Whether it is a connection whose next mint nobody has asked for. The result is meaningful
     /// only once the cluster has [`FairQueues`](crate::version::Feature::FairQueues).
     pub fn is_keep_alive(&self) -> bool {
-        self.is_routine_refresh() && self.refresh.iter().all(|refresh| !refresh.is_wanted)
+        self.is_routine_refresh() && self.refresh.iter().all(|refresh| !refresh.is_wanted())
     }
 
     /// Whether it is a connection whose next mint only replaces its token: it settles no login, no
@@ -178,7 +178,7 @@ impl Credential {
             refresh.connector().is_some()
                 && !self.is_user_key()
                 && self.phase == Phase::Idle
-                && !refresh.health.is_final
+                && !refresh.health().is_final
                 && refresh.lost.is_none()
                 && !refresh.is_logging_in()
                 && self.pending_change().is_none()
@@ -193,7 +193,7 @@ impl Credential {
             return Some(MissingGrant::Missing);
         }
         let refresh = self.refresh.as_ref().filter(|r| r.connector().is_some())?;
-        let has_ended = match refresh.health.verdict {
+        let has_ended = match refresh.health().verdict {
             // A restore has stopped the refresh. The current token is served until it expires, and
             // a new login that is on trial may still bring another one.
             _ if refresh.is_restored() => {
@@ -214,7 +214,7 @@ impl Credential {
             refresh.is_logging_in()
                 && refresh.trial().is_none()
                 && matches!(
-                    refresh.health.verdict,
+                    refresh.health().verdict,
                     Verdict::NeedsReauthorization | Verdict::Misconfigured
                 )
         });
@@ -311,6 +311,12 @@ impl State {
             provider: credential.connector()?,
             key: credential.id.key.clone(),
         })
+    }
+
+    /// The refresh of the connector's template, if `refresh` is that of a connection.
+    pub(crate) fn template_for(&self, refresh: &Refresh) -> Option<&Refresh> {
+        let connector = self.providers.get(&refresh.connector()?)?;
+        self.sole_credential(connector)?.refresh.as_ref()
     }
 
     /// The credential that a reader for `user` gets from a connector: the template if there is no

@@ -77,7 +77,7 @@ fn the_correct_secret_wins_in_any_order_and_no_user_sees_a_failure() {
 
         for user in [2, 2, 2, 1, 1] {
             mint_at(&mut w, user, accepts("s-2"));
-            assert_eq!(credential(&w, user).refresh.as_ref().unwrap().failures, 0);
+            assert_eq!(credential(&w, user).refresh.as_ref().unwrap().failures(), 0);
         }
         assert_eq!(stored(&w), ("s-2", "s-2", 0), "{order:?}");
     }

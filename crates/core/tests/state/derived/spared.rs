@@ -97,7 +97,7 @@ fn an_intact_grant_is_checked_once() {
 fn a_grant_that_has_shrunk_says_so_and_no_task_shrinks_the_next_one() {
     let (mut w, child) = after_a_task("read");
     mint(&mut w, &token(), "read");
-    let health = &w.token().refresh.as_ref().unwrap().health;
+    let health = w.token().refresh.as_ref().unwrap().health();
     assert_eq!(health.verdict, Verdict::NeedsReauthorization);
     assert!(health.cause.contains("scopes write:"), "{health:?}");
     assert!(w.token().has_working_grant());

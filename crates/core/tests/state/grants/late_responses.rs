@@ -105,7 +105,7 @@ fn a_late_response_changes_nothing_once_the_grant_is_minted_replaced_or_deleted(
 fn a_grant_that_the_retry_has_revoked_still_names_the_lost_mint() {
     let mut w = retrying(FEATURE_LEVEL);
     w.done(w.fail(RETRY, GrantRefused));
-    assert!(refresh(&w).health.remedy.contains("if replica 1 is down"));
+    assert!(refresh(&w).health().remedy.contains("if replica 1 is down"));
     w.done(w.commit(LOST, "late"));
 
     w.done(w.claim(4));
@@ -114,7 +114,7 @@ fn a_grant_that_the_retry_has_revoked_still_names_the_lost_mint() {
     assert_eq!(w.token().due(), None);
     assert!(
         refresh(&w)
-            .health
+            .health()
             .cause
             .contains(&TicketId(LOST).to_string())
     );

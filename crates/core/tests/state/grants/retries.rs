@@ -95,7 +95,7 @@ fn the_retry_comes_before_the_expiry_when_no_journal_can_bring_the_answer() {
                 (false, _) => w.now + Duration::from_secs(120),
             };
             assert_eq!(due(&w), expected, "history {n} at level {level}");
-            let asks_for_replica = w.refresh().health.remedy.contains("start replica");
+            let asks_for_replica = w.refresh().health().remedy.contains("start replica");
             assert_eq!(asks_for_replica, !is_lost, "history {n}");
         }
     }
@@ -119,7 +119,7 @@ fn below_level_3_a_doubt_is_stored_and_timed_as_older_replicas_do() {
     assert_eq!(w.token().ticket().unwrap().ttl_ms, 60_000);
     w.done(w.fail(2, FailureClass::Unclear));
     assert_eq!(due(&w), w.now + Duration::from_secs(120));
-    assert_eq!(w.refresh().failures, 0);
+    assert_eq!(w.refresh().failures(), 0);
     let before = w.token().clone();
     w.done(w.fail(2, FailureClass::Unclear));
     w.done(Command::RemoveReplica(RemoveReplica { replica: REPLICA }));

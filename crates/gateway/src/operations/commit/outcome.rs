@@ -118,7 +118,7 @@ fn trial_outcome(credential: &Credential, change_at: Position) -> Option<TestOut
     // the first key of a new command. They apply with the next mint that succeeds, however many
     // fail before it, so a failure leaves them pending.
     if credential.untested_edits().is_some() {
-        let has_failed = credential.refresh.iter().any(|r| r.failures > 0);
+        let has_failed = credential.refresh.iter().any(|r| r.failures() > 0);
         return (has_failed && credential.ticket().is_none()).then_some(TestOutcome::Pending);
     }
 
@@ -176,7 +176,7 @@ fn is_stalled(state: &State, client_source: &Credential) -> bool {
         .pending_of(&client_source.id)
         .is_some_and(|pending| pending.turn.has_started() && pending.refusal.is_none());
     canary.refresh.iter().any(|refresh| {
-        let is_failing = was_tried && refresh.failures > 0 && canary.ticket().is_none();
+        let is_failing = was_tried && refresh.failures() > 0 && canary.ticket().is_none();
         refresh.is_restored() || (client_source.is_template() && is_failing)
     })
 }

@@ -91,7 +91,7 @@ impl Operations {
         let refresh = credential.refresh.as_ref()?;
 
         // Only connections, and credentials whose last mint has failed, mint on demand.
-        if refresh.connector().is_none() && refresh.backoff.is_none() {
+        if refresh.connector().is_none() && refresh.backoff().is_none() {
             return None;
         }
 
@@ -156,7 +156,7 @@ impl Operations {
             && credential
                 .refresh
                 .iter()
-                .any(|refresh| refresh.failures == 0)
+                .any(|refresh| refresh.failures() == 0)
     }
 
     /// Waits for the tokens of a sandbox that are [in the backlog](Self::is_in_backlog).
@@ -281,7 +281,7 @@ fn bundle_wait(connection: &Credential, now: UnixMs) -> Duration {
     let began = match (connection.ticket(), &connection.refresh) {
         (Some(ticket), _) => ticket.granted_at,
         // An earlier reader has requested the mint, and it is still queued.
-        (None, Some(refresh)) if !connection.is_keep_alive() => refresh.due_at.min(now),
+        (None, Some(refresh)) if !connection.is_keep_alive() => refresh.due_at().min(now),
         (None, _) => now,
     };
     (began + MINT_WAIT).since(now)
@@ -297,14 +297,16 @@ fn is_worth_waiting(state: &State, old: &Credential, current: &Credential, now: 
     let Some((before, refresh)) = old.refresh.as_ref().zip(current.refresh.as_ref()) else {
         return false;
     };
-    let is_blocked = refresh.health.is_final || matches!(current.phase, Phase::InDoubt(_));
+    let is_blocked = refresh.health().is_final || matches!(current.phase, Phase::InDoubt(_));
     if is_blocked || current.generation != old.generation {
         return false;
     }
-    if refresh.failures == 0 {
+    if refresh.failures() == 0 {
         return true;
     }
 
-    let is_retry_imminent = refresh.due_at <= now || current.is_wanted_at(state, now);
-    refresh.refused_since().is_some() && refresh.failures == before.failures && is_retry_imminent
+    let is_retry_imminent = refresh.due_at() <= now || current.is_wanted_at(state, now);
+    refresh.refused_since().is_some()
+        && refresh.failures() == before.failures()
+        && is_retry_imminent
 }

@@ -121,7 +121,7 @@ fn is_client_refused(state: &State, connector: &Provider, user: &UserId) -> bool
         .filter_map(|connection| state.sole_credential(connection))
         .filter(|credential| !state.has_former_client(credential))
         .flat_map(|credential| &credential.refresh)
-        .any(|refresh| refresh.health.kind() == FailureKind::InvalidClient)
+        .any(|refresh| refresh.health().kind() == FailureKind::InvalidClient)
 }
 
 /// The change that gives a connector the newly registered client.

@@ -420,7 +420,7 @@ fn outcome(
         }));
     }
 
-    let health = &refresh.health;
+    let health = refresh.health();
     match health.verdict {
         _ if !refresh.is_logging_in() => Some(Ok(())),
         Verdict::NeedsReauthorization | Verdict::Misconfigured => {

@@ -420,7 +420,7 @@ impl Planner<'_> {
             (
                 is_ready(credential, refresh),
                 is_testing,
-                refresh.failures == 0,
+                refresh.failures() == 0,
                 refresh.last_mint_at,
             )
         });

@@ -205,7 +205,7 @@ impl Planner<'_> {
         // pending one. Supplying its stored material again normally replaces it, so that it mints
         // anew, unless a mint is awaited anyway.
         let has_minted = credential.value.is_some();
-        let awaits_mint = old.failures > 0 || old.pending().is_some();
+        let awaits_mint = old.failures() > 0 || old.pending().is_some();
         let is_repeated = is_same_request && self.intent.is_patch() && has_minted && awaits_mint;
         let keeps_client =
             self.is_amendable_without_grant(old, new) && (is_tested || is_repeated || withdraws);
@@ -224,7 +224,7 @@ impl Planner<'_> {
         let needs_mint = !has_minted
             || !is_accepted(old)
             || old.is_restored()
-            || (amend.retries && old.failures > 0);
+            || (amend.retries && old.failures() > 0);
         new.is_unchanged = is_same_request && (withdraws || !needs_mint);
         command
             .refreshes
@@ -527,7 +527,7 @@ fn differing(a: &Secrets, b: &Secrets) -> BTreeSet<String> {
 pub(super) fn is_accepted(refresh: &Refresh) -> bool {
     refresh.is_restored()
         || !matches!(
-            refresh.health.verdict,
+            refresh.health().verdict,
             Verdict::Misconfigured | Verdict::NeedsReauthorization
         )
 }

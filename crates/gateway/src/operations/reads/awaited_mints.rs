@@ -209,6 +209,6 @@ pub(super) fn live_value(credential: &Credential, now: UnixMs) -> Option<&Value>
 /// Whether a mint that is due or running can still succeed at its first attempt.
 fn may_succeed(credential: &Credential) -> bool {
     let refresh = credential.refresh.as_ref();
-    refresh.is_some_and(|refresh| refresh.failures == 0)
+    refresh.is_some_and(|refresh| refresh.failures() == 0)
         && !matches!(credential.phase, Phase::InDoubt(_))
 }

@@ -62,10 +62,10 @@ impl Operations {
             .is_some_and(|(at, _)| at <= self.replica.now());
         // The leader's clock can be ahead of this replica's, so a run that a report has scheduled
         // counts as due even if its time has not come here.
-        if is_due || credential.ticket().is_some() || refresh.due_reason == Reason::Rejected {
+        if is_due || credential.ticket().is_some() || refresh.due_reason() == Reason::Rejected {
             Ok(())
         } else {
-            Err(EarlyMintRefusal::NotBefore(refresh.early_from))
+            Err(EarlyMintRefusal::NotBefore(refresh.early_from()))
         }
     }
 
@@ -76,7 +76,10 @@ impl Operations {
         let provider = state.providers.get(&credential.id.provider)?;
 
         // The command's error output is not for sandboxes, so only `explain` has it.
-        let is_failing = credential.refresh.as_ref().is_some_and(|r| r.failures > 0);
+        let is_failing = credential
+            .refresh
+            .as_ref()
+            .is_some_and(|r| r.failures() > 0);
         if credential.has_key_command()
             && is_failing
             && let Some(advice) = advice_for_programs(credential, provider, None)

@@ -103,7 +103,7 @@ impl Operations {
                     .is_none_or(|c| {
                         let has_run = c.attempt > found.credential.attempt && c.ticket().is_none();
                         !has_refused_token(c)
-                            || c.refresh.iter().any(|r| r.failures > 0)
+                            || c.refresh.iter().any(|r| r.failures() > 0)
                             || (c.is_key() && has_run)
                     })
                     .then_some(())

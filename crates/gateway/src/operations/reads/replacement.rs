@@ -55,7 +55,10 @@ pub(super) fn reported_expiry(
 /// Whether a first attempt to replace the token has just begun, or begins before a reader could use
 /// the token. Reads do not wait for a retry.
 pub(super) fn is_imminent(state: &State, credential: &Credential, now: UnixMs) -> bool {
-    let is_first = credential.refresh.as_ref().is_some_and(|r| r.failures == 0)
+    let is_first = credential
+        .refresh
+        .as_ref()
+        .is_some_and(|r| r.failures() == 0)
         && !matches!(credential.phase, Phase::InDoubt(_));
     let is_near = |at: UnixMs| at < now + LIFETIME_MIN && now < at + OVERDUE_MAX;
     let begins =

@@ -325,12 +325,12 @@ fn rotation(state: &State, id: &CredentialId) -> Option<RotationOutcome> {
     }
 
     // A mint that was already running has failed permanently.
-    if refresh.health.is_final {
+    if refresh.health().is_final {
         return Some(RotationOutcome::Failed);
     }
 
     // The requested mint has not had its ticket yet.
-    if refresh.due_reason == Reason::Rotate {
+    if refresh.due_reason() == Reason::Rotate {
         return None;
     }
 

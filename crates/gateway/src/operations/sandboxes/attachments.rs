@@ -217,7 +217,7 @@ impl Operations {
                 return None;
             }
             let refresh = child.refresh.as_ref()?;
-            Some((refresh.health.clone(), refresh.failures))
+            Some((refresh.health().clone(), refresh.failures()))
         };
 
         // `None` keeps waiting. `Some(None)` ends the wait without a refusal.

@@ -105,7 +105,7 @@ impl Operations {
                 .and_then(|p| p.refresh.as_ref())
             {
                 Some(refresh) if refresh.checks_grant() => None,
-                refresh => Some(refresh.filter(|r| r.shrinks()).map(|r| r.health.clone())),
+                refresh => Some(refresh.filter(|r| r.shrinks()).map(|r| r.health().clone())),
             }
         });
         let health = checked.await??;

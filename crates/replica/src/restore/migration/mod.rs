@@ -297,9 +297,10 @@ impl Migration {
         for (id, credential) in self.state.credentials.clone() {
             let mut credential = Arc::unwrap_or_clone(credential);
             if let Some(refresh) = &mut credential.refresh
-                && refresh.health.verdict == Verdict::InDoubt
+                && refresh.health().verdict == Verdict::InDoubt
             {
-                refresh.health.remedy = "authorize again; otherwise the old token is tried once at the end of the waiting time".to_owned();
+                let remedy = "authorize again; otherwise the old token is tried once at the end of the waiting time";
+                refresh.set_remedy(remedy.to_owned());
                 self.state.set_credential(&id, Some(Arc::new(credential)));
             }
         }

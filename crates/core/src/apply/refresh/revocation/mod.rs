@@ -38,6 +38,7 @@ use crate::command::{
 };
 use crate::credential::{Credential, PendingRevocation, Refresh, Value};
 use crate::id::{Attempt, CredentialId, TicketId};
+use crate::legacy_causes::failure_kind;
 use crate::mint::{FailureClass, FailureKind, SealedMint};
 use crate::revocation::{
     End, FOREIGN_TOKEN, Revocation, RevocationAttempt, RevocationId, Stage, Target, Work,
@@ -310,7 +311,7 @@ impl Tx<'_> {
         work.due_at = now + backoff;
 
         // An operator can still correct the client secret of a connector.
-        let is_correctable = self.kind_of(failure) == FailureKind::InvalidClient
+        let is_correctable = failure_kind(self.state, failure) == FailureKind::InvalidClient
             && work
                 .connector
                 .is_some_and(|id| self.state.providers.contains_key(&id));

@@ -104,7 +104,7 @@ impl Services {
         let config = &refresh.config;
         let login = self.login_settings(state, provider);
         let problems = counts.problems.iter().map(|problem| {
-            let health = &problem.refresh.health;
+            let health = problem.refresh.health();
             let example = state.providers.get(&problem.example);
             v1::ConnectionProblem {
                 verdict: verdict(health.verdict).into(),
@@ -211,7 +211,7 @@ pub(super) fn has_problem(state: &State, connection: &Provider, now: UnixMs) -> 
     };
     credential.refresh.as_ref().is_some_and(|refresh| {
         credential.key_refusal().is_some()
-            || !matches!(refresh.health.verdict, Verdict::Fresh | Verdict::Pending)
+            || !matches!(refresh.health().verdict, Verdict::Fresh | Verdict::Pending)
             || !cause(refresh, state.date(now)).is_empty()
     })
 }
@@ -225,7 +225,7 @@ fn words(text: &str) -> Vec<String> {
 fn remedy(connector: &Provider, refresh: &Refresh) -> String {
     let name = connector.name.as_str();
     let workspace = connector.workspace.as_str();
-    match refresh.health.verdict {
+    match refresh.health().verdict {
         _ if refresh.is_restored() => format!(
             "if nothing has refreshed these grants since the state was saved, run {}",
             suggest!("connector update {} --resume", name).in_workspace(workspace)
@@ -239,15 +239,15 @@ fn remedy(connector: &Provider, refresh: &Refresh) -> String {
             suggest!("connector update {} --credential client_secret=@FILE", name)
                 .in_workspace(workspace)
         ),
-        _ => name_credential(&refresh.health.remedy, workspace, name, "KEY"),
+        _ => name_credential(&refresh.health().remedy, workspace, name, "KEY"),
     }
 }
 
 /// Why a connection fails, or else the warning that its material expires soon. Empty if there is
 /// neither.
 fn cause(refresh: &Refresh, date: CalendarMs) -> String {
-    if !refresh.health.cause.is_empty() {
-        return refresh.health.cause.clone();
+    if !refresh.health().cause.is_empty() {
+        return refresh.health().cause.clone();
     }
     let warning = material_expiry::warning(&material_expiry::deadlines(refresh), date);
     warning.map(|(cause, _)| cause).unwrap_or_default()

@@ -32,7 +32,7 @@ pub(crate) fn complete(
     mut status: v1::RefreshStatus,
 ) -> v1::RefreshStatus {
     if let Phase::InDoubt(doubt) = &credential.phase
-        && refresh.health.verdict == Verdict::InDoubt
+        && refresh.health().verdict == Verdict::InDoubt
     {
         if !state.replicas.contains_key(&doubt.ticket.owner) {
             REPLICA_REMOVED_REMEDY.clone_into(&mut status.remedy);
@@ -72,7 +72,7 @@ pub(crate) fn complete(
     });
     // Until the next mint, the newest one is that of the change. Callers read its outcome from
     // these fields.
-    if refresh.last_mint_at < Some(rejected.at) && refresh.failures == 0 {
+    if refresh.last_mint_at < Some(rejected.at) && refresh.failures() == 0 {
         status.failures = 1;
         if status.cause.is_empty() {
             status.cause = format!(

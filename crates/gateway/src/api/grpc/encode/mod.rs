@@ -253,7 +253,7 @@ pub(crate) fn refresh(
 
     // A narrowed credential that waits for its parent shows the parent's health.
     let blocking = derived::blocking_parent(state, credential).and_then(|p| p.refresh.as_ref());
-    let health = &blocking.unwrap_or(refresh).health;
+    let health = blocking.unwrap_or(refresh).health();
     let date = date(state);
     let push_due = credential.push_due();
     let owner = state.providers.get(&credential.id.provider);
@@ -340,7 +340,7 @@ pub(crate) fn refresh(
         due_at_ms: due.map(|(at, _)| at).or(push_due).map(&date),
         due_reason: due.map_or(0, |(_, why)| reason(why).into()),
         last_mint_at_ms: refresh.last_mint_at.map(&date),
-        failures: refresh.failures,
+        failures: refresh.failures(),
         ticket: credential.ticket().map(|t| ticket(state, t)),
         doubt: match &credential.phase {
             Phase::InDoubt(in_doubt) => Some(doubt(state, in_doubt)),
@@ -371,7 +371,7 @@ pub(crate) fn refresh(
             .iter()
             .map(|(output, key)| (output.clone(), key.to_string()))
             .collect(),
-        wanted: reason(refresh.due_reason).into(),
+        wanted: reason(refresh.due_reason()).into(),
         login_expires_at_ms: login_expires_at.map(|end| end.0),
         refresh_before_ms: config.timing.refresh_before_ms,
         not_before_ms: config.timing.not_before_ms,

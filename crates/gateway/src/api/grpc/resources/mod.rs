@@ -347,9 +347,12 @@ impl Run<'_> {
             let state = operations.replica.latest();
             let moved = planned.command.moved.as_ref();
             let refresh = moved.and_then(|id| state.credentials.get(id)?.refresh.as_ref());
-            let message = match refresh.filter(|refresh| refresh.failures > 0) {
+            let message = match refresh.filter(|refresh| refresh.failures() > 0) {
                 Some(refresh) => {
-                    format!("{PENDING}; its last mint failed: {}", refresh.health.cause)
+                    format!(
+                        "{PENDING}; its last mint failed: {}",
+                        refresh.health().cause
+                    )
                 }
                 None => PENDING.to_owned(),
             };
