@@ -2,7 +2,7 @@
 //! core crate: `Minter` for scheduled mints and revocations, and `Prober` for requests without a
 //! ticket, such as tests and the last step of a login.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::ready;
 use std::sync::Arc;
 use std::sync::Mutex;
@@ -79,6 +79,12 @@ impl HttpMinter {
     /// The issuers that got requests, by host and port, and whether their circuit breaker is open.
     pub fn breakers(&self) -> Vec<(String, bool)> {
         self.context.transport.limiters.breakers()
+    }
+
+    /// The commands of the strategy `exec` by name, each with the workspaces that may use it. Blocks
+    /// on their directory, and returns `None` if that hangs.
+    pub fn command_workspaces(&self) -> Option<BTreeMap<String, BTreeSet<String>>> {
+        self.context.commands.workspaces()
     }
 
     /// Validates endpoint, scopes and material of a refresh, and returns all problems.

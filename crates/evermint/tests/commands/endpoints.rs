@@ -59,7 +59,7 @@ async fn an_endpoint_is_an_admins_to_name() {
             field,
             "at oauth2.googleapis.com is not among the allowed ones",
             r#"list "oauth2.googleapis.com" in issuers.allow_endpoints"#,
-            "--platform in `evermint provider profile import --help`",
+            "`evermint provider profile import --platform FILE",
         ] {
             assert!(refused.err.contains(words), "{kind}: {words}: {refused:?}");
         }

@@ -32,10 +32,15 @@ impl AdminToken {
         })
     }
 
+    /// SHA-256 of the current token. Only other replicas may see it, because a weak token can be
+    /// guessed from it.
+    pub fn digest(&self) -> [u8; 32] {
+        *self.0.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Compares in constant time.
     fn has_digest(&self, presented: &[u8; 32]) -> bool {
-        let digest = *self.0.read().unwrap_or_else(PoisonError::into_inner);
-        verify_slices_are_equal(&digest, presented).is_ok()
+        verify_slices_are_equal(&self.digest(), presented).is_ok()
     }
 }
 

@@ -1,7 +1,7 @@
 //! The commands that the owner of a replica's host has allowed.
 
 use evermint_runtime::external_file;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
@@ -51,27 +51,58 @@ impl AllowedCommands {
         all.extend(self.configured.clone());
         all
     }
+
+    /// The workspaces of each command; `None` if the directory hangs. Unlike [`all`](Self::all), it
+    /// logs nothing, so it suits polling.
+    pub(crate) fn workspaces(&self) -> Option<BTreeMap<String, BTreeSet<String>>> {
+        let mut all = BTreeMap::new();
+        if let Some(directory) = &self.directory {
+            let path = directory.clone();
+            let read = move || {
+                let parsed =
+                    files(&path).filter_map(|(name, file)| Some((name, parse(&file).ok()?)));
+                parsed.collect()
+            };
+            all = external_file::access_blocking(directory, read).ok()?;
+        }
+        all.extend(self.configured.clone());
+
+        let workspaces = all.into_iter().map(|(name, line)| {
+            let workspaces = line.workspaces.iter().map(ToString::to_string);
+            (name, workspaces.collect())
+        });
+        Some(workspaces.collect())
+    }
 }
 
 fn list(directory: &Path) -> BTreeMap<String, CommandLine> {
-    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
-    entries
-        .filter_map(|entry| read_command(&entry.path()))
+    files(directory)
+        .filter_map(|(name, path)| read_command(name, &path))
         .collect()
 }
 
-/// Reads the file `NAME.json`. A file that cannot be used is logged, and does not affect the
-/// others.
-fn read_command(path: &Path) -> Option<(String, CommandLine)> {
-    let name = path.file_name()?.to_str()?.strip_suffix(".json")?;
+/// The files `NAME.json`, each with its name.
+fn files(directory: &Path) -> impl Iterator<Item = (String, PathBuf)> {
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+    entries.filter_map(|entry| {
+        let name = entry
+            .file_name()
+            .to_str()?
+            .strip_suffix(".json")?
+            .to_owned();
+        Some((name, entry.path()))
+    })
+}
 
+/// A file that cannot be used is logged, and does not affect the others.
+fn read_command(name: String, path: &Path) -> Option<(String, CommandLine)> {
     match parse(path) {
         Ok(mut line) => {
             // An earlier release may have saved this command with an unsafe `PATH`.
-            if is_saved_login(name, &line) {
+            if is_saved_login(&name, &line) {
                 restrict(&mut line);
             }
-            Some((name.to_owned(), line))
+            Some((name, line))
         }
         Err(problem) => {
             tracing::warn!(file = %path.display(), problem = problem.to_string(), "ignoring a file in exec.commands_dir");

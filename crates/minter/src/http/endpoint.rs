@@ -48,8 +48,8 @@ pub enum EndpointProblem {
     #[error(
         "at {host} is not among the allowed ones: list {host:?} in issuers.allow_endpoints of \
          the replicas (--issuers-allow-endpoints of `serve` and `up`; repeat the hosts that it has \
-         now), or have an admin import a profile with it for the platform (see --platform in \
-         `evermint provider profile import --help`)"
+         now), or have an admin approve it for all replicas without a restart, in a profile: {}",
+        evermint_core::suggest!("provider profile import --platform FILE")
     )]
     NotAllowed { host: String },
     /// The settings do not list this URL, and it is of a kind that no profile can allow.
@@ -343,7 +343,7 @@ mod tests {
             (
                 true,
                 "https://idp.example/token",
-                "--platform in `evermint provider profile import --help`",
+                "`evermint provider profile import --platform FILE`",
             ),
         ] {
             let config = Config {

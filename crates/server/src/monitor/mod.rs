@@ -9,6 +9,7 @@ mod certificates;
 mod identities;
 mod incidents;
 mod memory;
+pub(crate) mod shared_settings;
 mod state;
 
 use std::collections::VecDeque;
@@ -60,6 +61,7 @@ pub(crate) struct Monitor {
     export: Option<Exported>,
     samples: Mutex<Samples>,
     pub(crate) hosts: Arc<identities::Hosts>,
+    pub(crate) shared_settings: Arc<shared_settings::SharedSettings>,
     /// The finding of the check `foreign-backups`, which the backup task sets.
     pub(crate) foreign_backups: watch::Sender<Option<String>>,
 }
@@ -91,6 +93,7 @@ impl Monitor {
             export,
             samples: Mutex::default(),
             hosts: Arc::default(),
+            shared_settings: Arc::default(),
             foreign_backups: watch::Sender::new(None),
         }
     }
@@ -172,6 +175,7 @@ impl Monitor {
         let export = self.export.as_ref().and_then(Exported::problem);
         let mut checks = self.sampled();
         checks.extend(self.samples().certificates.peer_check.clone());
+        checks.push(self.shared_settings.check());
         checks.push(self.hosts.check());
         checks.push(identities::waiting_key(&self.node.state()));
         checks.push(critical(

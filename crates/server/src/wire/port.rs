@@ -162,8 +162,10 @@ impl ClusterControl for Control {
 
     fn answer_shares(&self, handler: ShareHandler) {
         let hosts = Arc::clone(&self.monitor.hosts);
+        let settings = Arc::clone(&self.monitor.shared_settings);
         self.node.answer_shares(Box::new(move |message| {
-            hosts.answer(message).unwrap_or_else(|| handler(message))
+            let answer = hosts.answer(message).or_else(|| settings.answer(message));
+            answer.unwrap_or_else(|| handler(message))
         }));
     }
 

@@ -12,7 +12,7 @@ use evermint_actors::Responses;
 use evermint_client::Snapshot;
 use evermint_core::port::StateView;
 use evermint_environment::RemoteAgent;
-use evermint_gateway::{AuditExport, LocalApi, Ports, ProgramSetting, RaftStatus};
+use evermint_gateway::{AdminToken, AuditExport, LocalApi, Ports, ProgramSetting, RaftStatus};
 use evermint_minter::{HttpMinter, KubernetesApi, WebClient};
 use evermint_replica::{Node, SystemClock};
 use evermint_runtime::{catch_panic, supervise};
@@ -28,7 +28,7 @@ use super::parts::Parts;
 use super::port::{ActorResponses, Control, MinterWeb, Policy};
 use super::{JOURNAL, config};
 use crate::backups::BackupSchedule;
-use crate::monitor::Monitor;
+use crate::monitor::{Monitor, shared_settings};
 use crate::probes::{Admin, Observed};
 use crate::settings::Settings;
 use crate::telemetry::audit_export::{Exported, Exporter};
@@ -92,11 +92,10 @@ impl Services<'_> {
         let monitor = self.observe(parts, probes, export.clone());
         self.backups(parts, &monitor);
 
-        let config = config::gateway(
-            self.settings,
-            admin.as_ref().map(AdminTokenFile::token),
-            self.local.clone(),
-        );
+        let admin_token = admin.as_ref().map(AdminTokenFile::token);
+        self.compare_settings(parts, &monitor, admin_token.clone());
+
+        let config = config::gateway(self.settings, admin_token, self.local.clone());
         if let Some(admin) = admin {
             parts.until_stop("the admin token", admin, AdminTokenFile::follow);
         }
@@ -248,6 +247,20 @@ impl Services<'_> {
         };
         probes.observe(observed, console);
         monitor
+    }
+
+    fn compare_settings(&self, parts: &mut Parts, monitor: &Monitor, token: Option<AdminToken>) {
+        let node = self.node.clone();
+        let sources = shared_settings::Sources {
+            settings: self.settings.clone(),
+            admin_token: token,
+            minter: Arc::clone(&self.outbound.minter),
+        };
+        parts.until_stop(
+            "the check of the replicas' settings",
+            Arc::clone(&monitor.shared_settings),
+            move |shared| shared.run(node.clone(), sources.clone()),
+        );
     }
 
     fn ports(self, monitor: Arc<Monitor>, export: Option<Exported>) -> Ports {
