@@ -307,6 +307,7 @@ async fn update(args: UpdateArgs, client: &ClientContext) -> Result<()> {
     (request.expected_version, request.skip_check) = (args.if_version, args.no_check);
 
     let has_secret = !request.credentials.is_empty();
+    let changes_client = has_secret || !request.config.is_empty();
     let mut answer = client.gateways.write(request).await?;
     hints::warn(&answer.warnings);
     if let Some(connector) = &mut answer.connector {
@@ -321,6 +322,14 @@ async fn update(args: UpdateArgs, client: &ClientContext) -> Result<()> {
         note("warning: the secret was not tested, because the connector has no users yet");
     }
 
+    if changes_client
+        && !answer.pending
+        && !client.out.is_for_programs()
+        && let Some(connector) = &mut answer.connector
+    {
+        replace_earlier_refusals(connector);
+    }
+
     let done = if answer.pending {
         format!(
             "the change of connector {name} is pending: it could not be tested yet, and applies when a user's connection has minted with it"
@@ -329,6 +338,21 @@ async fn update(args: UpdateArgs, client: &ClientContext) -> Result<()> {
         format!("connector {name} updated")
     };
     client.out.report(&done, &answer)
+}
+
+/// Replaces the problems that the issuer had with the previous client by a note. Their remedy is
+/// the command that has just run, and they stay in the state until each connection has minted.
+fn replace_earlier_refusals(connector: &mut v1::Connector) {
+    let earlier = connector.problems.extract_if(.., |problem| {
+        problem.verdict() == v1::Verdict::Misconfigured && !problem.stopped_by_restore
+    });
+    let users: u64 = earlier.map(|problem| problem.users).sum();
+    if users > 0 {
+        note(&format!(
+            "the connections that failed before this change ({users}) are being retried; {} shows the result",
+            hint!("explain {}", connector.name)
+        ));
+    }
 }
 
 /// Waits until a change has reached all connections of `connector`, and keeps that up to date. The

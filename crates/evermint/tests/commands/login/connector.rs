@@ -423,6 +423,24 @@ async fn a_service_of_the_catalogue_needs_only_its_client() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_update_that_corrects_a_secret_does_not_ask_for_itself() {
+    let app = App::start().await;
+    app.env
+        .write("users.jsonl", r#"{"user": "ann", "refresh_token": "live"}"#);
+    app.run_ok("connector import calendar users.jsonl");
+    app.run_ok("connector update calendar --credential client_secret=typo --no-check");
+    let refused = app.run("connector rotate calendar --user ann");
+    assert!(refused.out.contains("invalid_client"), "{refused:#?}");
+    let remedy = "client_secret=@FILE";
+    assert!(app.run_ok("connector get calendar").out.contains(remedy));
+
+    let updated = app.run_ok("connector update calendar --credential client_secret=right");
+
+    assert!(!updated.out.contains(remedy), "{updated:#?}");
+    app.env.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn one_user_tests_a_new_secret_and_a_dead_grant_does_not_refuse_it() {
     let app = App::start().await;
     let grants = [("ann", "live"), ("zed", "dead")]
