@@ -349,12 +349,8 @@ pub(super) fn explained(error: Error) -> anyhow::Error {
         Error::State { .. } => {
             "give another directory with --state-dir, or remove the damaged file"
         }
-        Error::NotReady { .. } => &format!(
-            "check that --gateway points to the cluster, the sandbox is registered ({}), and its \
-             token is valid ({})",
-            hint!("sandbox list"),
-            hint!("sandbox token SANDBOX")
-        ),
+        // No replica has refused the sandbox, so nothing points to its token.
+        Error::NotReady { .. } => return anyhow::anyhow!("{error}"),
         Error::Refused(refusal) => &match refusal.reason.as_deref().and_then(Reason::parse) {
             Some(Reason::TokenExpired | Reason::TokenRevoked | Reason::TokenUnknown) => {
                 format!("get a new token with {}", hint!("sandbox token SANDBOX"))

@@ -15,16 +15,21 @@ use evermint_process::duration::Time;
 use evermint_process::exit::usage;
 use evermint_process::logs::{LogFormat, log_beside_program};
 use evermint_process::stdio::note;
+use tokio::time::timeout;
 
 use super::diagnosis::Diagnosis;
 use super::options::{AgentArgs, SANDBOX, TOKEN, explained, finish};
 use super::retry::retry_failing_commands;
 use super::task_sandbox::TaskSandbox;
 use super::{isolation, login, task_sandbox};
-use crate::common::gateways::ClientArgs;
+use crate::cluster::health;
+use crate::common::gateways::{ClientArgs, Gateways};
 use crate::common::hints::{self, hint};
 use crate::common::prompt::is_interactive;
 use crate::context::GivenOptions;
+
+/// Time to find out why no gateway has answered the agent.
+const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) const HELP: &str = "\
 Starts an agent on free ports, waits for the sandbox's bundle (--ready-timeout), and starts COMMAND.
@@ -248,6 +253,15 @@ impl AgentRunArgs {
             && let Some(refusal) = login::refusal(sandbox, client).await
         {
             return refusal;
+        }
+
+        // The agent's client keeps retrying, and does not report why a connection fails.
+        if matches!(error, Error::NotReady { .. })
+            && let Ok(gateways) = Gateways::new(client)
+            && let Ok(Err(cause)) =
+                timeout(DIAGNOSIS_TIMEOUT, health::check(&gateways, String::new())).await
+        {
+            return cause.context(error.to_string());
         }
         explained(error)
     }

@@ -229,9 +229,7 @@ async fn log_in(agent: &SharedAgent) -> Result<()> {
     let answer = loop {
         match timeout(LOGIN_WARNING_INTERVAL, agent.log_in()).await {
             Ok(answer) => break answer,
-            Err(_) => tracing::warn!(
-                "no gateway answers; check --gateway and --tls-ca, or see why with --log-filter info"
-            ),
+            Err(_) => tracing::warn!("no gateway answers; {} shows why", hint!("health")),
         }
     };
     let advice = format!(

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, anyhow};
 use evermint_proto::v1;
 use evermint_report::page::wall_ms;
 use futures::future::join_all;
@@ -30,7 +30,13 @@ pub(crate) struct Survey {
     pub(crate) majority: Report,
     pub(crate) others: Vec<Report>,
     /// The gateways that sent no status.
-    pub(crate) silent: Vec<String>,
+    pub(crate) silent: Vec<Silent>,
+}
+
+/// A gateway that sent no status, and why.
+pub(crate) struct Silent {
+    pub(crate) gateway: String,
+    pub(crate) error: anyhow::Error,
 }
 
 impl Report {
@@ -75,16 +81,18 @@ impl Survey {
             .each()
             .filter(|gateway| gateway.first() != first.gateway);
         let calls = others.map(async |gateway| {
-            match timeout(wait, Report::fetch(&gateway, request)).await {
-                Ok(Ok(report)) => Ok(report),
-                Ok(Err(_)) | Err(_) => Err(gateway.first().to_owned()),
-            }
+            let report = timeout(wait, Report::fetch(&gateway, request)).await;
+            let report = report.unwrap_or_else(|_| Err(anyhow!("no response in time")));
+            report.map_err(|error| Silent {
+                gateway: gateway.first().to_owned(),
+                error,
+            })
         });
         let responses = join_all(calls).await;
         Self::from_responses(first, responses)
     }
 
-    fn from_responses(first: Report, responses: Vec<Result<Report, String>>) -> Self {
+    fn from_responses(first: Report, responses: Vec<Result<Report, Silent>>) -> Self {
         let mut survey = Self {
             majority: first,
             others: Vec::new(),
@@ -98,7 +106,7 @@ impl Survey {
                     }
                     survey.others.push(report);
                 }
-                Err(gateway) => survey.silent.push(gateway),
+                Err(silent) => survey.silent.push(silent),
             }
         }
 
@@ -179,7 +187,10 @@ mod tests {
     fn a_replica_is_called_cut_off_only_if_it_runs_and_there_is_a_leader() {
         let stopped = Survey::from_responses(
             report(2, Some(3), 5, &[1]),
-            vec![Err("http://replica-1".to_owned())],
+            vec![Err(Silent {
+                gateway: "http://replica-1".to_owned(),
+                error: anyhow!("refused"),
+            })],
         );
         assert_eq!(problems(&stopped), ["", "", ""]);
 

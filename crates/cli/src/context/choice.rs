@@ -1,12 +1,12 @@
 //! Decides which cluster a command calls, in which workspace, and with which credentials.
 //!
 //! Each option comes from its flag, or else from its environment variable, or else from the
-//! context. The exceptions are the table under "Contexts" in `docs/reference/settings.md`, and each
+//! context. The exceptions are listed under "Contexts" in `docs/reference/settings.md`, and each
 //! has one function here:
 //!
 //! | The command has | Function |
 //! | --- | --- |
-//! | a gateway, but names no context | `chosen_context` |
+//! | a gateway, but names no context | `context_for_gateway` |
 //! | `--context`, and variables that compete with it | `prefer_named_context` |
 //! | `--gateway`, and credentials that were exported for another gateway | `prefer_gateway_flag` |
 //! | a gateway, and a named context | `fits_context` |
@@ -14,6 +14,7 @@
 //! Where an exception sets a workspace or an identity aside that the user may have meant, it
 //! records a [`Conflict`]. The command can then read, but not change anything.
 
+use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
@@ -65,14 +66,13 @@ impl ClientArgs {
         Ok(self)
     }
 
-    /// The named context. The current one applies only to commands that name no gateway.
+    /// The named context, or else the current one.
     fn chosen_context(&mut self, given: &GivenOptions) -> Result<Option<(String, StoredContext)>> {
         let named = self.context.take();
-        if named
-            .as_ref()
-            .map_or(given.has("gateway"), String::is_empty)
-        {
-            return Ok(None);
+        match named.as_deref() {
+            Some("") => return Ok(None),
+            None if given.has("gateway") => return Ok(self.context_for_gateway(given)),
+            Some(_) | None => {}
         }
 
         let contexts = Contexts::load()?;
@@ -81,6 +81,46 @@ impl ClientArgs {
         };
         let stored = contexts.named(&name)?.clone();
         Ok(Some((name, stored)))
+    }
+
+    /// The current context, if it lists the addresses of `--gateway` and the command has no
+    /// credentials. A command with its own credentials keeps its workspace, and takes only the CA.
+    fn context_for_gateway(&mut self, given: &GivenOptions) -> Option<(String, StoredContext)> {
+        // A command that names its gateway has to work with a broken file of contexts.
+        let contexts = Contexts::load().ok()?;
+        let lists_all = |stored: &StoredContext| {
+            let mut urls = self.gateway.iter();
+            urls.all(|url| membership::lists(&stored.gateway, url))
+        };
+        let name = contexts.current.as_ref()?;
+        let current = contexts.contexts.get(name)?;
+
+        if !given.is_flag("gateway") || !lists_all(current) {
+            let listing = contexts.contexts.iter().find(|(_, other)| lists_all(other));
+            let is_remote = current
+                .gateway
+                .iter()
+                .any(|url| url.starts_with("https://"));
+            let unused = listing.map(|(name, _)| name).or(is_remote.then_some(name));
+            self.unused_context = unused.cloned();
+            return None;
+        }
+
+        // `health` needs no credentials, so a file that is gone must not make it fail.
+        let is_readable = |path: &PathBuf| path.is_file() && File::open(path).is_ok();
+        if self.tls_ca.is_none() {
+            self.tls_ca = current.tls_ca.clone().filter(is_readable);
+        }
+        let files = [
+            &current.tls_ca,
+            &current.admin_token_file,
+            &current.client_cert,
+            &current.client_key,
+        ];
+        let lends_credentials = current.has_credentials()
+            && given.credentials().next().is_none()
+            && files.into_iter().flatten().all(is_readable);
+        lends_credentials.then(|| (name.clone(), current.clone()))
     }
 
     /// Lets `--context` replace the variables that compete with it, and reports those that had

@@ -44,7 +44,7 @@ impl GivenOptions {
         self.0.get(option) == Some(&ValueSource::EnvVariable)
     }
 
-    pub(super) fn has(&self, option: &str) -> bool {
+    pub fn has(&self, option: &str) -> bool {
         self.is_flag(option) || self.is_variable(option)
     }
 

@@ -3,13 +3,12 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use evermint_core::suggest;
-use evermint_core::suggestion::Target;
+use evermint_process::exit::advice;
 use evermint_proto::v1;
 use evermint_report::page::span;
 use evermint_report::words::name;
 
-use crate::cluster::survey::{Report, Survey};
+use crate::cluster::survey::{Report, Silent, Survey};
 use crate::common::context::ClientContext;
 use crate::common::hints::{self, hint};
 use crate::doctor::view::CheckResults;
@@ -40,7 +39,7 @@ pub async fn check(
             if let Some(fault) = local_certificate {
                 report_peer_certificate(fault, findings);
             }
-            findings.error("quorum", &error, "start the replicas, or set --gateway");
+            findings.error("quorum", &error, "");
             return false;
         }
     };
@@ -57,15 +56,11 @@ pub async fn check(
         findings,
     );
 
-    for gateway in &survey.silent {
-        let target = Target {
-            gateways: vec![gateway.clone()],
-            ..hints::target()
-        };
+    for Silent { gateway, error } in &survey.silent {
         findings.warning(
             "monitor",
-            format!("{gateway} did not report its own checks"),
-            &format!("{} shows why", target.aim(suggest!("doctor"))),
+            format!("{gateway} did not report its own checks: {error:#}"),
+            advice(error).unwrap_or_default(),
         );
     }
     let further = Vec::from_iter(survey.others.into_iter().map(|report| report.status));
@@ -262,6 +257,8 @@ fn check_quorum(
         );
         let remedy = if is_settling {
             "this is normal shortly after a start or an election; if it lasts, check its log"
+        } else if !replica.problem.is_empty() {
+            "see \"An impaired replica\" in docs/guides/troubleshooting.md"
         } else {
             "check its log, its disk and its network"
         };

@@ -11,6 +11,7 @@ use std::time::Duration;
 use anyhow::Result;
 use evermint_net::{dns, tcp};
 use evermint_proto::v1;
+use evermint_tls::ConnectFailure;
 use tonic::Code;
 
 use crate::common::ListArgs;
@@ -40,4 +41,21 @@ pub async fn connect(address: &str) -> Result<()> {
     let addresses = dns::lookup_authority(address, dns::TIMEOUT).await?;
     tcp::connect(addresses, CONNECT_TIMEOUT).await?;
     Ok(())
+}
+
+/// The remedy for an error of [`connect`] to a peer; empty if the cause is unknown.
+pub fn peer_remedy(error: &anyhow::Error) -> &'static str {
+    match ConnectFailure::find(error.as_ref()) {
+        Some(ConnectFailure::Lookup(_)) => {
+            "correct the name in peers, or add it to this host's DNS"
+        }
+        Some(ConnectFailure::Refused) => {
+            "start that replica; if it runs, its peer.listen has to have this port, and an address \
+             that other hosts reach"
+        }
+        Some(ConnectFailure::Unreachable) => {
+            "check that its host runs, and that no firewall blocks this port"
+        }
+        _ => "",
+    }
 }

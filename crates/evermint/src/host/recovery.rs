@@ -206,7 +206,10 @@ fn show(settings: &Settings, restarted: &Restarted, out: OutputFormat) -> Result
              serve`, using this directory as its --data-dir",
             dir.display()
         ));
-        page.line("never start a replica of the old cluster again");
+        page.line(
+            "the old and the new cluster must never both reach the issuers: keep the old one \
+             stopped, or for a drill, run the new one without a network",
+        );
         if stopped > 0 {
             let subject = counted(stopped, "credential has", "credentials have");
             let text = format!(

@@ -9,7 +9,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use evermint_cli::common::context::ClientContext;
+use evermint_cli::common::gateways::ClientArgs;
 use evermint_cli::common::queries;
+use evermint_cli::context::GivenOptions;
 use evermint_cli::keys;
 use evermint_cli::refresh::refresh_status::{self, RefreshQuery};
 use evermint_process::exit::usage;
@@ -74,15 +76,18 @@ impl Archive {
 }
 
 impl SupportBundleArgs {
-    pub async fn run(self, client: &ClientContext) -> Result<()> {
-        let out = self.out.clone();
+    pub async fn run(self, client: &ClientArgs, given: &GivenOptions) -> Result<()> {
+        let settings = evermint_personal::effective_settings(self.serve);
+        let client = &doctor::client_for(&settings, client, given)?;
+
+        let out = self.out;
         if out.as_os_str() == "-" {
             if io::stdout().is_terminal() {
                 return Err(usage(
                     "the archive is binary data: redirect standard output, or give --out FILE",
                 ));
             }
-            let archive = Box::pin(self.collect(client)).await?;
+            let archive = Box::pin(Self::collect(settings, client)).await?;
             let mut stdout = io::stdout();
             let written = stdout.write_all(&archive).and_then(|()| stdout.flush());
             return written.context("cannot write the archive");
@@ -90,17 +95,16 @@ impl SupportBundleArgs {
 
         let cannot = || format!("cannot write {}", out.display());
         let mut file = File::create_new(&out).with_context(cannot)?;
-        let archive = Box::pin(self.collect(client)).await?;
+        let archive = Box::pin(Self::collect(settings, client)).await?;
         let written = file.write_all(&archive).and_then(|()| file.sync_all());
         written.with_context(cannot)?;
         stdio::write(&format!("support bundle written to {}\n", out.display()))
     }
 
     /// Returns the compressed archive.
-    async fn collect(self, client: &ClientContext) -> Result<Vec<u8>> {
+    async fn collect(settings: Result<Settings>, client: &ClientContext) -> Result<Vec<u8>> {
         let encoder = GzEncoder::new(Vec::new(), Compression::default());
         let mut archive = Archive(tar::Builder::new(encoder));
-        let settings = evermint_personal::effective_settings(self.serve);
         let metrics = match &settings {
             Ok(settings) => metrics(settings).await,
             Err(_) => metrics(&Settings::default()).await,

@@ -221,10 +221,17 @@ async fn a_further_gateway_that_does_not_respond_is_a_warning() {
 
     let findings: Value = serde_json::from_str(&run_with_input(&mut command, "").out).unwrap();
 
-    let expected = format!("{stopped} did not report its own checks");
+    let expected = format!("{stopped} did not report its own checks: ");
     let mut findings = findings.as_array().unwrap().iter();
-    let found = findings.find(|finding| finding["finding"] == expected.as_str());
+    let found =
+        findings.find(|finding| finding["finding"].as_str().unwrap().starts_with(&expected));
     assert_eq!(found.unwrap()["level"], "warning");
+    assert!(
+        found.unwrap()["finding"]
+            .as_str()
+            .unwrap()
+            .contains("refused")
+    );
 }
 
 /// An issuer of identity tokens. It answers 404 until `serves` is set, and like kube-apiserver, it

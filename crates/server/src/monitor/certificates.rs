@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use evermint_console::TlsFiles;
 use evermint_core::state::State;
 use evermint_core::time::CalendarMs;
-use evermint_files::validity;
+use evermint_files::{validity, validity_date};
 use evermint_proto::v1::ClusterCheck;
 use evermint_runtime::external_file;
 
@@ -95,7 +95,10 @@ impl Certificates {
         match due.min_by_key(|(_, left)| *left) {
             Some((name, ..0)) => critical(
                 "certificates",
-                Some(format!("the {name} certificate has expired")),
+                Some(format!(
+                    "the {name} certificate has expired at {}",
+                    validity_date(self.by_use[name].end)
+                )),
                 remedy,
             ),
             first => {

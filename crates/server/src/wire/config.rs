@@ -166,16 +166,27 @@ impl Settings {
 fn join_token(path: Option<&Path>) -> Result<Option<PinnedJoinToken>> {
     let Some(path) = path else { return Ok(None) };
     let file = evermint_files::shown(path);
-    let token = match evermint_files::read_secret(path) {
-        Ok(text) => PinnedJoinToken::parse(&text).map_err(|error| format!("{file} {error}")),
+    let text = match evermint_files::read_secret(path) {
+        Ok(text) => text,
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
             tracing::info!(path = %file, "there is no join token");
             return Ok(None);
         }
-        Err(error) => Err(format!("cannot read the join token from {file}: {error}")),
+        Err(error) => {
+            let problem = format!("cannot read the join token from {file}: {error}");
+            if error.kind() == std::io::ErrorKind::PermissionDenied {
+                let advice = "give the file to the user that runs the replica, with `chown`";
+                return Err(advised(problem, advice));
+            }
+            return Err(anyhow::anyhow!(problem));
+        }
     };
+
     let advice = "run `evermint cluster join-token --out FILE` against the running cluster";
-    token.map(Some).map_err(|problem| advised(problem, advice))
+    let token = PinnedJoinToken::parse(&text);
+    token
+        .map(Some)
+        .map_err(|error| advised(format!("{file} {error}"), advice))
 }
 
 pub(crate) fn gateway(

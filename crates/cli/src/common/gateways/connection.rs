@@ -9,8 +9,8 @@ use evermint_core::network::is_loopback;
 use evermint_core::suggestion::origin;
 use evermint_net::dns;
 use evermint_process::exit::usage;
-use evermint_proto::metadata::NO_LEADER;
-use evermint_tls::Connector;
+use evermint_proto::metadata::{NO_LEADER, REASON};
+use evermint_tls::{ConnectFailure, Connector};
 use rustls::pki_types::ServerName;
 use tonic::Status;
 use tonic::transport::{Channel, Endpoint, Uri};
@@ -19,7 +19,7 @@ use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 
 use super::args::ClientArgs;
-use super::errors::connection_failure;
+use super::errors::{connection_failure, status_of};
 
 /// Time to connect to one gateway.
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -47,9 +47,20 @@ impl Gateway {
     /// The error of a caller that has stopped waiting for this gateway.
     pub(super) fn timed_out(&self) -> Status {
         match self.endpoint.uri().host().and_then(dns::unanswered) {
-            Some(lookup) => Status::unavailable(lookup.to_string()),
+            Some(lookup) => status_of(ConnectFailure::Lookup(lookup)),
             None => Status::unavailable("no response in time"),
         }
+    }
+
+    /// Returns a status with the cause, if a call has failed because the gateway refuses this kind
+    /// of connection.
+    pub(super) async fn diagnose(&self, status: &Status) -> Option<Status> {
+        // Only errors of the connection have a source.
+        if status.source().is_none() || status.metadata().contains_key(REASON) {
+            return None;
+        }
+        let failure = self.connector.diagnose(self.endpoint.uri()).await;
+        failure.map(status_of)
     }
 
     /// Connects and sends a health check. A connection alone proves nothing, because the kernel

@@ -8,11 +8,12 @@ use evermint_process::exit::advised;
 use evermint_proto::metadata::REASON;
 use evermint_proto::reason::Reason;
 use evermint_report::words::text_or;
+use evermint_tls::ConnectFailure;
 use tonic::{Code, Status};
 use tonic_types::StatusExt as _;
 
+use super::remedies::{self, Login};
 use crate::common::hints::{self, hint};
-use crate::personal;
 
 const BROKEN_CONNECTION: &str =
     "check the state before you retry: the connection to the gateway broke during the call";
@@ -23,6 +24,11 @@ pub const AFTER_THE_MINT: &str = "repeat the command when the running mint has f
 
 /// Converts the error of a gateway, and adds a remedy.
 pub fn explain(url: &str, status: &Status) -> anyhow::Error {
+    explain_for(url, status, None)
+}
+
+/// Like [`explain`], with a remedy for a refused `login`.
+pub(super) fn explain_for(url: &str, status: &Status, login: Option<&Login>) -> anyhow::Error {
     let message = text_or(status.message(), status.code().description());
     let quotes_issuer = Reason::from_status(status).is_some_and(Reason::quotes_issuer);
     let origin = if hints::goes_without_saying(url) {
@@ -40,14 +46,14 @@ pub fn explain(url: &str, status: &Status) -> anyhow::Error {
         }
     };
 
-    match remedy(url, status) {
+    match remedy(url, status, login) {
         Some(advice) => advised(problem, advice),
         None => anyhow::anyhow!(problem),
     }
 }
 
 /// What the operator can do about an error, chosen by its gRPC code and the gateway's reason.
-fn remedy(url: &str, status: &Status) -> Option<String> {
+fn remedy(url: &str, status: &Status, login: Option<&Login>) -> Option<String> {
     // Without any reason, the error is from the connection and not from a gateway.
     let has_reason = status.metadata().contains_key(REASON);
 
@@ -113,17 +119,23 @@ fn remedy(url: &str, status: &Status) -> Option<String> {
                  provider type",
             hint!("provider profile show TYPE")
         ),
-        (Code::Unauthenticated, _) => {
-            "give a valid token with --admin-token-file, or a certificate with --client-cert and --client-key"
+        (_, Some(Reason::Unauthenticated)) => &login?.remedy(),
+        (_, Some(Reason::TokenExpired | Reason::TokenRevoked)) => {
+            "get a new token or certificate from where you got this one"
         }
-        (Code::PermissionDenied, _) => "use a token that is allowed to do this",
+        (_, Some(Reason::RoleMissing)) => &format!(
+            "{} shows your roles and their workspaces; choose one of those with --workspace, or \
+             ask an admin for this role",
+            hint!("whoami")
+        ),
+        (_, Some(Reason::ScopeMissing)) => "request a token with this scope",
         (Code::Unavailable | Code::Unknown, _) => BROKEN_CONNECTION,
         (Code::Internal, _) if !has_reason => BROKEN_CONNECTION,
-        (Code::Cancelled, _) if !has_reason && url.starts_with("http:") => {
-            "use https:// if this gateway speaks TLS; else check the state before you retry"
-        }
         (Code::DeadlineExceeded | Code::Cancelled, _) => {
             "check the state before you retry, or give more time with --deadline"
+        }
+        (Code::Unimplemented, None) if url.trim_end_matches('/').ends_with(":7445") => {
+            "use the port of the API, by default 7443: 7445 is for probes and metrics"
         }
         (Code::Unimplemented, _) => {
             "use the same Evermint version as the replicas: this gateway does not support \
@@ -154,14 +166,11 @@ pub(super) fn connection_failure(error: tonic::transport::Error) -> Status {
     status
 }
 
-/// Whether the server's certificate was rejected. An `io::Error` does not list the TLS error that
-/// it wraps among its sources, so this looks inside.
-fn is_certificate_error(error: &(dyn std::error::Error + 'static)) -> bool {
-    let wrapped = error.downcast_ref().and_then(std::io::Error::get_ref);
-    matches!(
-        wrapped.and_then(|inner| inner.downcast_ref()),
-        Some(rustls::Error::InvalidCertificate(_))
-    )
+/// The status of a call that has failed for a known cause.
+pub(super) fn status_of(failure: ConnectFailure) -> Status {
+    let mut status = Status::unavailable(failure.to_string());
+    status.set_source(Arc::new(failure));
+    status
 }
 
 /// Returns the causes of a transport error in one line, without its own generic text.
@@ -177,48 +186,19 @@ fn describe_causes(error: &tonic::transport::Error) -> String {
 }
 
 /// Returns the error if no gateway carried out the call.
-pub(super) fn no_gateway_error(failures: &[(&str, Status)]) -> anyhow::Error {
-    let mut lines = Vec::new();
-    let mut any_responded = false;
-    let mut is_untrusted = false;
-    for (url, status) in failures {
-        lines.push(format!("{url}: {}", status.message()));
-        any_responded |= status.metadata().contains_key(REASON);
-        is_untrusted |= anyhow::Chain::new(status).any(is_certificate_error);
+pub(super) fn no_gateway_error(failures: &[(&str, Status)], login: &Login) -> anyhow::Error {
+    let lines = failures
+        .iter()
+        .map(|(url, status)| format!("{url}: {}", status.message()));
+    let problem = format!(
+        "no gateway could serve the call ({})",
+        Vec::from_iter(lines).join("; ")
+    );
+
+    match remedies::for_gateways(failures, login) {
+        Some(advice) => advised(problem, advice),
+        None => anyhow::anyhow!(problem),
     }
-
-    let advice = if is_untrusted {
-        "set --tls-ca to the gateways' CA certificate, and use a host name from the gateway's certificate; \
-         if a public CA has signed it, the gateway's api.tls_cert needs the intermediate certificates too (fullchain.pem)"
-    } else if lines.iter().any(|line| line.contains("InvalidContentType")) {
-        // This is how rustls describes a response in plain text.
-        "the server at this address has no TLS: use http:// for a replica with --insecure-loopback, or check the port"
-    } else if any_responded {
-        &format!(
-            "again in a moment: the cluster may be electing a leader; {} lists the replicas",
-            hint!("cluster status")
-        )
-    } else if is_running_elsewhere(failures) {
-        "your local replica is running at another address; unset EVERMINT_GATEWAY, or add --context local"
-    } else if failures.iter().all(|(url, _)| personal::is_local(url)) {
-        "start your local replica with `evermint up` or a demonstration with `evermint dev`, or name a running cluster with --gateway"
-    } else {
-        "check that the replicas are running and reachable, and that they accept your client certificate if you use one; \
-         `evermint context list` shows the stored gateways"
-    };
-    advised(
-        format!("no gateway could serve the call ({})", lines.join("; ")),
-        advice,
-    )
-}
-
-/// Whether `EVERMINT_GATEWAY` has led to another local address than that of a running personal replica.
-fn is_running_elsewhere(failures: &[(&str, Status)]) -> bool {
-    let variable = std::env::var("EVERMINT_GATEWAY").unwrap_or_default();
-    let is_named = |url: &str| variable.contains(url.trim_end_matches('/'));
-    let mut urls = failures.iter().map(|(url, _)| *url);
-    urls.all(|url| is_named(url) && personal::is_local(url))
-        && personal::ReplicaDirectory::personal().is_some_and(|replica| replica.is_running())
 }
 
 /// The invalid fields that a gateway lists in the `BadRequest` details of a status.

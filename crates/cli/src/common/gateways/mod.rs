@@ -8,9 +8,10 @@
 mod args;
 mod connection;
 mod errors;
+mod remedies;
 
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -22,6 +23,8 @@ use evermint_process::exit::usage;
 use evermint_proto::metadata::REASON;
 use evermint_proto::reason::Reason;
 use evermint_proto::{Method, metadata};
+use evermint_tls::ConnectFailure;
+use futures::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;
@@ -36,7 +39,8 @@ use self::args::refuse_conflicts;
 pub use self::args::{ClientArgs, Conflict, absolute};
 use self::connection::{CONNECT_TIMEOUT, Gateway, is_private, parse_gateway};
 pub use self::errors::{AFTER_THE_MINT, explain};
-use self::errors::{field_errors, no_gateway_error};
+use self::errors::{explain_for, field_errors, no_gateway_error};
+use self::remedies::Login;
 use crate::common::hints;
 use crate::common::rotation::Rotation;
 use crate::personal;
@@ -61,9 +65,7 @@ pub struct Gateways {
     uses_probes: bool,
     /// The timeout of one call.
     deadline: Duration,
-    /// The file with the operator's token. It is read for each call, because another process may
-    /// renew it.
-    token_file: Option<PathBuf>,
+    login: Login,
     /// The log position of this command's newest write, which its later calls have to see.
     written: AtomicU64,
     /// The context that the gateways come from.
@@ -133,7 +135,7 @@ impl Gateways {
     /// The directory of the personal replica, if the calls go to that replica.
     pub(crate) fn personal_replica(&self) -> Option<personal::ReplicaDirectory> {
         personal::ReplicaDirectory::personal().filter(|replica| {
-            let token_file = self.token_file.as_deref();
+            let token_file = self.login.token_file.as_deref();
             let mut gateways = self.endpoints.all().iter();
             gateways.all(|gateway| replica.is_target(&gateway.url, token_file))
         })
@@ -166,7 +168,7 @@ impl Gateways {
             uses_probes: endpoints.len() > 1,
             deadline: args.deadline.get(),
             endpoints: Rotation::new(endpoints),
-            token_file: args.admin_token_file.clone(),
+            login: Login::new(args),
             written: AtomicU64::new(0),
             context: args.context.clone(),
             reports_cluster: args.reports_cluster,
@@ -186,7 +188,10 @@ impl Gateways {
     /// Sends no bearer token.
     pub(crate) fn without_token(self) -> Self {
         Self {
-            token_file: None,
+            login: Login {
+                token_file: None,
+                ..self.login.clone()
+            },
             ..self
         }
     }
@@ -240,9 +245,11 @@ impl Gateways {
         }
         self.open(
             async |connection| match self.send_write(connection, request.clone()).await {
-                Err(status) if is_refusal(&status) => {
-                    Ok(Response::new(Err(explain(self.first(), &status))))
-                }
+                Err(status) if is_refusal(&status) => Ok(Response::new(Err(explain_for(
+                    self.first(),
+                    &status,
+                    Some(&self.login),
+                )))),
                 result => Ok(result?.map(Ok)),
             },
         )
@@ -256,7 +263,7 @@ impl Gateways {
         let send_all = async |connection: GatewayConnection| {
             let calls = requests.iter();
             let calls = calls.map(|request| self.send_write(connection.clone(), request.clone()));
-            Ok(Response::new(futures::future::join_all(calls).await))
+            Ok(Response::new(join_all(calls).await))
         };
         let mut results = Vec::new();
         for (request, first) in requests.iter().zip(self.open(send_all).await?) {
@@ -378,7 +385,7 @@ impl Gateways {
             endpoints: Rotation::new(vec![self.endpoints.all()[index].clone()]),
             uses_probes: false,
             deadline: self.deadline,
-            token_file: self.token_file.clone(),
+            login: self.login.clone(),
             written: AtomicU64::new(self.written.load(Ordering::Relaxed)),
             context: self.context.clone(),
             reports_cluster: self.reports_cluster,
@@ -412,7 +419,7 @@ impl Gateways {
                 continue;
             }
             if !has_reason(&failures, Reason::NoLeader) || Instant::now() >= give_up_at {
-                return Err(self.explain_failures(failures));
+                return Err(Box::pin(self.explain_failures(failures)).await);
             }
             sleep(LEADER_RETRY_INTERVAL).await;
         }
@@ -439,7 +446,7 @@ impl Gateways {
             let url = &self.endpoints.all()[index].url;
             let unreadable = |e| explain(url, &Status::unauthenticated(format!("{e}")));
             let call_metadata = CallMetadata {
-                bearer: Bearer::read(self.token_file.as_deref()).map_err(unreadable)?,
+                bearer: Bearer::read(self.login.token_file.as_deref()).map_err(unreadable)?,
                 min_position: self.written.load(Ordering::Relaxed),
             };
             match call(InterceptedService::new(channel, call_metadata)).await {
@@ -447,7 +454,7 @@ impl Gateways {
                 Err(status) if may_retry_elsewhere(&status, retry) => {
                     failures.push((index, status))
                 }
-                Err(status) => return Err(explain(url, &status)),
+                Err(status) => return Err(Box::pin(self.explain_final(index, &status)).await),
             }
         }
         Ok(Err(failures))
@@ -484,23 +491,36 @@ impl Gateways {
         choose(probes).await
     }
 
-    fn explain_failures(&self, mut failures: Failures) -> anyhow::Error {
+    /// The error of a call that is not retried at another gateway.
+    async fn explain_final(&self, index: usize, status: &Status) -> anyhow::Error {
+        let gateway = &self.endpoints.all()[index];
+        match gateway.diagnose(status).await {
+            Some(cause) => no_gateway_error(&[(&gateway.url, cause)], &self.login),
+            None => explain_for(&gateway.url, status, Some(&self.login)),
+        }
+    }
+
+    async fn explain_failures(&self, mut failures: Failures) -> anyhow::Error {
         failures.sort_by_key(|(index, _)| *index);
-        let gateways = self.endpoints.all();
-        let failures: Vec<_> = failures
-            .into_iter()
-            .map(|(index, status)| (gateways[index].url.as_str(), status))
-            .collect();
+        let diagnosed = failures.into_iter().map(async |(index, status)| {
+            let gateway = &self.endpoints.all()[index];
+            let cause = match ConnectFailure::find(&status) {
+                Some(_) => None,
+                None => gateway.diagnose(&status).await,
+            };
+            (gateway.url.as_str(), cause.unwrap_or(status))
+        });
+        let failures = join_all(diagnosed).await;
 
         // If the only gateway is the personal replica, say that it is stopped instead of showing a
         // network error.
         if let [(url, status)] = failures.as_slice()
             && !status.metadata().contains_key(REASON)
-            && let Some(stopped) = personal::stopped(url, self.token_file.as_deref())
+            && let Some(stopped) = personal::stopped(url, self.login.token_file.as_deref())
         {
             return stopped;
         }
-        no_gateway_error(&failures)
+        no_gateway_error(&failures, &self.login)
     }
 }
 

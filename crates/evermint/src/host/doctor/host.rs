@@ -6,9 +6,9 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow};
-use evermint_cli::doctor::connect;
 use evermint_cli::doctor::view::CheckResults;
-use evermint_report::page::{span, wall_ms};
+use evermint_cli::doctor::{connect, peer_remedy};
+use evermint_report::page::{absolute, span, wall_ms};
 use evermint_server::settings::Settings;
 
 /// Number of measured writes.
@@ -46,7 +46,7 @@ pub(super) async fn check(settings: &Settings, findings: &mut CheckResults) {
             Err(error) => findings.problem(
                 "peers",
                 format!("cannot connect to replica {peer}: {error}"),
-                "start it, or check its address, DNS and firewalls",
+                peer_remedy(&error),
             ),
         }
     }
@@ -166,7 +166,11 @@ fn certificate(path: &Path, now_ms: u64, findings: &mut CheckResults) {
             remedy,
         ),
         Ok(end) if end <= now_ms => {
-            let told = format!("{shown} expired {} ago", span(now_ms - end));
+            let told = format!(
+                "{shown} expired {} ago, at {}",
+                span(now_ms - end),
+                absolute(end)
+            );
             findings.problem("certificates", told, remedy);
         }
         Ok(end) => {

@@ -3,6 +3,7 @@
 //! store.
 
 mod host;
+mod own_api;
 mod store;
 
 use std::process::ExitCode;
@@ -10,6 +11,8 @@ use std::process::ExitCode;
 use anyhow::Result;
 use evermint_cli::common::ListArgs;
 use evermint_cli::common::context::ClientContext;
+use evermint_cli::common::gateways::ClientArgs;
+use evermint_cli::context::GivenOptions;
 use evermint_cli::context::replica_list;
 use evermint_cli::doctor::view::{CheckLevel, CheckResults};
 use evermint_cli::doctor::{cluster, credentials, personal, workspaces};
@@ -46,15 +49,13 @@ pub struct DoctorArgs {
 
 impl DoctorArgs {
     /// Checks everything, and shows each finding with its remedy.
-    pub async fn run(self, client: &ClientContext) -> Result<ExitCode> {
+    pub async fn run(self, client: &ClientArgs, given: &GivenOptions) -> Result<ExitCode> {
+        let settings = evermint_personal::effective_settings(self.serve);
+        let client = &client_for(&settings, client, given)?;
+
         let mut workspaces = workspaces(client).await;
         workspaces.all_workspaces |= self.all_workspaces;
-        let mut findings = examine(
-            evermint_personal::effective_settings(self.serve),
-            &workspaces,
-            client,
-        )
-        .await;
+        let mut findings = examine(settings, &workspaces, client).await;
         if self.problems {
             findings.0.retain(|finding| finding.level != CheckLevel::Ok);
         }
@@ -65,6 +66,21 @@ impl DoctorArgs {
         }
         Ok(ExitCode::from(u8::from(findings.has_problem())))
     }
+}
+
+/// The client for the cluster that the options name, or else for the replica with these `settings`.
+pub(crate) fn client_for(
+    settings: &Result<Settings>,
+    client: &ClientArgs,
+    given: &GivenOptions,
+) -> Result<ClientContext> {
+    let mut client = client.clone();
+    if let Ok(settings) = settings
+        && !is_default(settings)
+    {
+        own_api::complete(&mut client, given.has("gateway"), settings);
+    }
+    ClientContext::new(&client)
 }
 
 /// Runs all checks: of this machine, of the cluster and, if that can be reached, of the

@@ -99,7 +99,7 @@ async fn compare_with_cluster(
     let (name, given) = (keyring.kek_name(), keyring.kek_names());
     let Ok(status) = keys::status(client, false).await else {
         let told = format!("the key {name} can be read, but was not compared with the cluster's");
-        let remedy = "run doctor with credentials that may read the status of the keys";
+        let remedy = "give doctor the --gateway of a running replica, and an admin's credentials";
         return findings.warning("key", told, remedy);
     };
     let used = status.keks.into_iter().filter(|kek| kek.data_keys > 0);

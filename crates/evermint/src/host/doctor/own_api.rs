@@ -1,0 +1,74 @@
+//! Directs `doctor` to the replica whose settings it checks, unless it is given another cluster.
+
+use std::fs::File;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+
+use evermint_cli::common::gateways::ClientArgs;
+use evermint_process::input::certificates;
+use evermint_server::settings::Settings;
+use x509_parser::parse_x509_certificate;
+
+/// Completes `client` with the address, the CA and the admin token of the replica. The token is
+/// sent only to that address.
+pub(super) fn complete(client: &mut ClientArgs, has_gateway: bool, settings: &Settings) {
+    let url = api_url(settings);
+    let names_other_gateway = has_gateway && client.gateway != [url.as_str()];
+    if client.context.is_some() || names_other_gateway {
+        return;
+    }
+    client.gateway = vec![url];
+
+    if client.tls_ca.is_none() {
+        client.tls_ca = settings.api_tls_cert.as_deref().and_then(ca_beside);
+    }
+
+    // Without these two, the command would fail before it has checked the host.
+    let is_private = settings.api_tls_cert.is_some() || local_address(settings).ip().is_loopback();
+    let token_file = settings.admin_token_file.clone();
+    let readable = token_file.filter(|file| File::open(file).is_ok());
+    if is_private && client.admin_token_file.is_none() && client.client_cert.is_none() {
+        client.admin_token_file = readable;
+    }
+}
+
+/// With TLS, the advertised URL has the name that is in the certificate.
+fn api_url(settings: &Settings) -> String {
+    let address = local_address(settings);
+    match (&settings.api_tls_cert, &settings.api_advertise) {
+        (Some(_), Some(url)) if url.starts_with("https://") => url.clone(),
+        (Some(_), _) => format!("https://{address}"),
+        (None, _) => format!("http://{address}"),
+    }
+}
+
+/// The address at which this host reaches the API.
+fn local_address(settings: &Settings) -> SocketAddr {
+    match settings.api_listen {
+        SocketAddr::V4(any) if any.ip().is_unspecified() => {
+            (Ipv4Addr::LOCALHOST, any.port()).into()
+        }
+        SocketAddr::V6(any) if any.ip().is_unspecified() => {
+            (Ipv6Addr::LOCALHOST, any.port()).into()
+        }
+        address => address,
+    }
+}
+
+/// The file `ca.crt` beside a certificate, as `cluster prepare` and cert-manager write it, if it has
+/// that certificate's issuer. No setting names the API's CA, because a replica does not need it.
+fn ca_beside(certificate: &Path) -> Option<PathBuf> {
+    let file = certificate.with_file_name("ca.crt");
+    let (chain, authorities) = (certificates(certificate).ok()?, certificates(&file).ok()?);
+
+    for der in &chain {
+        let (_, issued) = parse_x509_certificate(der).ok()?;
+        for der in &authorities {
+            let (_, authority) = parse_x509_certificate(der).ok()?;
+            if authority.subject() == issued.issuer() {
+                return Some(file);
+            }
+        }
+    }
+    None
+}
