@@ -54,6 +54,10 @@ pub(super) fn explain_for(url: &str, status: &Status, login: Option<&Login>) -> 
 
 /// What the operator can do about an error, chosen by its gRPC code and the gateway's reason.
 fn remedy(url: &str, status: &Status, login: Option<&Login>) -> Option<String> {
+    if let Some(remedy) = remedies::for_admin_port(url, status) {
+        return Some(remedy);
+    }
+
     // Without any reason, the error is from the connection and not from a gateway.
     let has_reason = status.metadata().contains_key(REASON);
 
@@ -133,9 +137,6 @@ fn remedy(url: &str, status: &Status, login: Option<&Login>) -> Option<String> {
         (Code::Internal, _) if !has_reason => BROKEN_CONNECTION,
         (Code::DeadlineExceeded | Code::Cancelled, _) => {
             "check the state before you retry, or give more time with --deadline"
-        }
-        (Code::Unimplemented, None) if url.trim_end_matches('/').ends_with(":7445") => {
-            "use the port of the API, by default 7443: 7445 is for probes and metrics"
         }
         (Code::Unimplemented, _) => {
             "use the same Evermint version as the replicas: this gateway does not support \

@@ -1,12 +1,14 @@
 //! The remedy for each reason why a gateway cannot be reached, or does not accept a login. An
 //! unknown cause gets none.
 
+use std::error::Error as _;
 use std::path::{Path, PathBuf};
 
+use evermint_proto::metadata::REASON;
 use evermint_proto::reason::Reason;
 use evermint_tls::ConnectFailure;
-use tonic::Status;
 use tonic::transport::Uri;
+use tonic::{Code, Status};
 
 use super::args::ClientArgs;
 use crate::common::hints::hint;
@@ -74,7 +76,10 @@ pub(super) fn for_gateways(failures: &[(&str, Status)], login: &Login) -> Option
     for (url, status) in failures {
         let remedy = match Reason::from_status(status) {
             Some(reason) => for_unavailable(reason),
-            None => ConnectFailure::find(status).and_then(|f| for_connection(url, &f, login)),
+            None => match ConnectFailure::find(status) {
+                Some(failure) => for_connection(url, &failure, login),
+                None => for_admin_port(url, status),
+            },
         };
         let Some(remedy) = remedy else { continue };
         match remedies.iter_mut().find(|(known, _)| *known == remedy) {
@@ -93,6 +98,18 @@ pub(super) fn for_gateways(failures: &[(&str, Status)], login: &Login) -> Option
             Some(Vec::from_iter(each).join("; "))
         }
     }
+}
+
+/// The remedy for a response that is no gRPC, at the default port of the admin listener. Unlike an
+/// error of the connection, it has no source.
+pub(super) fn for_admin_port(url: &str, status: &Status) -> Option<String> {
+    let is_other_protocol = status.code() == Code::Internal
+        && status.source().is_none()
+        && !status.metadata().contains_key(REASON);
+    let is_admin_port = url.parse::<Uri>().ok()?.port_u16() == Some(7445);
+    (is_other_protocol && is_admin_port).then(|| {
+        "use the port of the API, by default 7443: 7445 is for probes and metrics".to_owned()
+    })
 }
 
 /// The remedy for a replica that responds, but cannot serve the call.
@@ -297,6 +314,13 @@ mod tests {
              blocks this port; for https://b:7443, start the replica; if it runs, its api.listen \
              has to have this port, and an address that this machine reaches"
         );
+    }
+
+    #[test]
+    fn a_response_in_another_protocol_has_a_remedy_only_at_the_admin_port() {
+        let at = |url| remedy(&[(url, Status::internal("protocol error"))]);
+        assert!(at("http://127.0.0.1:7445").unwrap().contains("7443"));
+        assert_eq!(at("http://127.0.0.1:7443"), None);
     }
 
     #[test]
