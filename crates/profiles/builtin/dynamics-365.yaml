@@ -34,6 +34,10 @@ servers:
   - when: {param.scope: ["{name}.crm{region}.{domain}.{cloud}", "{name}.api.crm{region}.{domain}.{cloud}"]}
     replaces: [dynamics.com, dynamics.cn, microsoftdynamics.us, appsplatform.us]
     hosts: ["{name}.crm{region}.{domain}.{cloud}", "{name}.api.crm{region}.{domain}.{cloud}"]
+  - when: {token_url: [login.microsoftonline.us]}
+    replaces: [dynamics.com, dynamics.cn]
+  - when: {token_url: [login.partner.microsoftonline.cn, login.chinacloudapi.cn]}
+    replaces: [dynamics.com, microsoftdynamics.us, appsplatform.us]
 discovery:
   credentials: [access_token]
 annotations:

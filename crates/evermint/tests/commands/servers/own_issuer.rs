@@ -133,8 +133,38 @@ async fn the_secret_for_a_national_cloud_does_not_reach_the_public_entra() {
         let ran = team.run(&create(cloud));
         assert!(ran.code != Some(0) && ran.err.contains(setting), "{ran:#?}");
     }
+
+    // The resources are those of Microsoft's pages on national clouds, Azure Government and Azure in China.
+    for (kind, resource, setting) in [
+        ("microsoft-graph", "graph.microsoft.us", government),
+        ("microsoft-graph", "dod-graph.microsoft.us", government),
+        ("microsoft-graph", "microsoftgraph.chinacloudapi.cn", china),
+        (
+            "azure-management",
+            "management.usgovcloudapi.net",
+            government,
+        ),
+        ("azure-management", "vault.azure.cn", china),
+        (
+            "azure-management",
+            "acme.crm.microsoftdynamics.us",
+            government,
+        ),
+        ("azure-openai", "vault.usgovcloudapi.net", government),
+        ("azure-openai", "acme.crm.dynamics.cn", china),
+    ] {
+        let ran = team.run(&format!(
+            "provider create p --type {kind} --scope https://{resource}/.default \
+             --config tenant_id=t --config client_id=c --credential client_secret=made-up"
+        ));
+        assert!(ran.code != Some(0) && ran.err.contains(setting), "{ran:#?}");
+    }
     assert_eq!(*requests.lock().unwrap(), [""; 0]);
 
+    team.ok(
+        "provider create public --type microsoft-graph --scope https://graph.microsoft.com/.default \
+         --config tenant_id=t --config client_id=c --credential client_secret=made-up",
+    );
     team.ok(&format!("{} --config {government}", create("us")));
     team.ok("provider update p --credential client_secret=rotated");
     team.0.stop().await;

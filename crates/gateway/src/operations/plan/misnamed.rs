@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use evermint_core::client_secrets;
 use evermint_core::credential::Credential;
 use evermint_core::id::CredentialKey;
+use evermint_core::profile::Profile;
 use evermint_core::provider::Provider;
 use evermint_core::spent::REFRESH_TOKEN;
 use evermint_core::state::State;
@@ -95,11 +96,15 @@ impl Planner<'_> {
     }
 
     pub(super) fn is_declared_material(&self, name: &str) -> bool {
-        let credentials = self.profile.iter().flat_map(|profile| &profile.credentials);
-        credentials
-            .flat_map(|c| &c.refresh)
-            .any(|spec| is_material(spec, name))
+        self.profile
+            .is_some_and(|profile| has_material(profile, name))
     }
+}
+
+/// Whether a refresh of `profile` takes material of this name.
+pub(super) fn has_material(profile: &Profile, name: &str) -> bool {
+    let mut refreshes = profile.credentials.iter().flat_map(|c| &c.refresh);
+    refreshes.any(|spec| is_material(spec, name))
 }
 
 /// Whether an export of a stored provider needs `allow_long_lived`, because applying it could be

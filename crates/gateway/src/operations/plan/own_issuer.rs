@@ -16,6 +16,7 @@ use evermint_core::profile::{Format, Profile};
 use evermint_core::provider::Provider;
 
 use super::Planner;
+use super::misnamed::has_material;
 use super::normalize::Omitted;
 use super::refresh::PlannedRefresh;
 use super::remedy::{configure_again, host_of};
@@ -45,15 +46,6 @@ const SELF_HOSTED: &[SelfHosted] = &[
 /// The material that selects the cloud of Microsoft Entra.
 const AUTHORITY: &str = "authority_host";
 const PUBLIC_AUTHORITY: &str = "login.microsoftonline.com";
-
-/// The domains of Microsoft's national clouds, each with the host of its own Entra.
-const NATIONAL_CLOUDS: [(&str, &str); 5] = [
-    (".azure.us", "login.microsoftonline.us"),
-    (".microsoftdynamics.us", "login.microsoftonline.us"),
-    (".appsplatform.us", "login.microsoftonline.us"),
-    (".azure.cn", "login.partner.microsoftonline.cn"),
-    (".dynamics.cn", "login.partner.microsoftonline.cn"),
-];
 
 impl Planner<'_> {
     /// Refuses a new secret for the vendor's issuer if the credential is for another server.
@@ -123,8 +115,12 @@ impl Planner<'_> {
             .iter()
             .chain(config.material.get("param.scope"));
         hosts.extend(scopes.filter_map(|scope| host_of(scope)));
-        for (domain, authority) in NATIONAL_CLOUDS {
-            if let Some(host) = hosts.iter().find(|host| host.ends_with(domain)) {
+
+        // A scope can name any of Microsoft's services, so the domains of all its types count.
+        for host in &hosts {
+            let profiles = self.ports.catalog.builtin();
+            let mut profiles = profiles.filter(|profile| has_material(profile, AUTHORITY));
+            if let Some(authority) = profiles.find_map(|profile| profile.issuer_of_cloud(host)) {
                 let problem = format!(
                     "is {PUBLIC_AUTHORITY}, which would get the secret, although {host} is in \
                      another cloud; add the setting {AUTHORITY}={authority}"
