@@ -2,7 +2,8 @@
 //!
 //! The agent sets variables such as `GH_HOST` for a company's server. With them, `GH_TOKEN=… gh` would
 //! send a token for github.com there. A request does not show who has chosen its host, so the agent
-//! refuses other tokens at that server's API, unless the user has named the server too.
+//! refuses other tokens from the tools that read the variable, unless the user has named the server
+//! too. Any other client may have been given the server in full, as a CI job is with its own token.
 
 use evermint_client::Snapshot;
 use evermint_environment::tool_hosts::{NamedServer, named_for_remote_program};
@@ -32,9 +33,7 @@ pub(super) fn check<B>(
     let Some(server) = server_at(state, snapshot, endpoint, &client) else {
         return Ok(());
     };
-    if is_for_git_or_registry(&client, request.uri().path())
-        || !confinement::has_foreign_credential(snapshot, endpoint, request)?
-    {
+    if !confinement::has_foreign_credential(snapshot, endpoint, request)? {
         return Ok(());
     }
 
@@ -60,7 +59,7 @@ pub(super) fn check<B>(
     ))
 }
 
-/// The named server whose API is at `endpoint`.
+/// The named server whose API is at `endpoint`, if `client` is a tool that reads its variable.
 fn server_at(
     state: &AgentState,
     snapshot: &Snapshot,
@@ -77,24 +76,13 @@ fn server_at(
         )
     };
 
-    if let Some(program) = state.program.get() {
-        return program.named_servers.iter().find(|s| is_here(s)).cloned();
-    }
-
-    // Another program may not have got the variable, and its user cannot show that they have set it.
-    // So only the tools that read it count.
     let is_tool = |server: &NamedServer| server.clients.iter().any(|name| client.contains(name));
-    let mut servers = named_for_remote_program(snapshot).into_iter();
-    servers.find(|server| is_tool(server) && is_here(server))
-}
+    let is_match = |server: &NamedServer| is_tool(server) && is_here(server);
 
-/// git and the clients of registries take their host from a URL, and also send tokens that the server
-/// has just issued.
-fn is_for_git_or_registry(client: &str, path: &str) -> bool {
-    let is_git = ["git/", "git-lfs/", "jgit/"]
-        .iter()
-        .any(|name| client.starts_with(name));
-    let is_for_images = path.starts_with("/v2/") || path == "/jwt/auth";
-    let is_for_gitlabs_packages = path.starts_with("/api/v4/") && path.contains("/packages/");
-    is_git || is_for_images || is_for_gitlabs_packages
+    match state.program.get() {
+        Some(program) => program.named_servers.iter().find(|s| is_match(s)).cloned(),
+        None => named_for_remote_program(snapshot)
+            .into_iter()
+            .find(is_match),
+    }
 }

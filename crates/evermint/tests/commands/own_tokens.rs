@@ -32,11 +32,15 @@ async fn start_api(env: &TestEnv, key: &str) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_programs_own_token_reaches_a_server_only_if_the_user_has_named_it() {
-    for (key, variable) in [
-        ("GITHUB_TOKEN", "GH_HOST"),
-        ("GITLAB_TOKEN", "GITLAB_HOST"),
-        ("SENTRY_AUTH_TOKEN", "SENTRY_URL"),
-        ("DATABRICKS_TOKEN", "DATABRICKS_HOST"),
+    for (key, variable, tool) in [
+        ("GITHUB_TOKEN", "GH_HOST", "GitHub CLI 2.23.0"),
+        ("GITLAB_TOKEN", "GITLAB_HOST", "glab/1.53.0 (linux, amd64)"),
+        ("SENTRY_AUTH_TOKEN", "SENTRY_URL", "sentry-cli/2.42.0"),
+        (
+            "DATABRICKS_TOKEN",
+            "DATABRICKS_HOST",
+            "unknown/0.0.0 databricks-sdk-py/0.44.0",
+        ),
     ] {
         let env = TestEnv::start().await;
         let host = start_api(&env, key).await;
@@ -44,14 +48,14 @@ async fn a_programs_own_token_reaches_a_server_only_if_the_user_has_named_it() {
         env.run_ok(&["provider", "create", "work", "--type=tool", &credential]);
 
         let script = format!(
-            r#"call() {{ path=$1; shift; curl -sS --noproxy '' -x "$HTTPS_PROXY" "$@" "http://${{{variable}#https://}}$path"; echo; }}
+            r#"call() {{ path=$1; shift; curl -sS --noproxy '' -x "$HTTPS_PROXY" -A '{tool}' "$@" "http://${{{variable}#https://}}$path"; echo; }}
             call /api/me -H 'authorization: token own'
             call /api/me -H 'private-token: own'
             call '/api/me?access_token=own'
             call /api/me -H "authorization: Bearer ${key}" -H 'x-api-key: for-a-firewall'
             call /api/me
             call /app.git/info/refs -A git/2.47.0 -H 'authorization: Bearer own'
-            call /api/v4/projects/1/packages/pypi/simple -H 'authorization: Bearer own'"#
+            call /api/v4/projects/1/terraform/state/default -A Go-http-client/2.0 -H 'authorization: Bearer own'"#
         );
         let line = ["agent", "run", "--provider=work", "--", "sh", "-c", &script];
 
