@@ -58,6 +58,10 @@ pub(crate) enum MetadataProblem {
         minted: String,
         requested: String,
     },
+    #[error(
+        "provider {0} is a person's login, whose live token is served only with --metadata azure={0}"
+    )]
+    UnnamedLogin(String),
     #[error("no attached provider has a token for {0}; attach one with that scope")]
     NoAudience(String),
     #[error("providers {first} and {second} both have a token for {requested}; attach only one")]
@@ -72,7 +76,9 @@ impl MetadataProblem {
     pub(crate) fn status(&self) -> StatusCode {
         match self {
             Self::Unauthorized => StatusCode::UNAUTHORIZED,
-            Self::HasRules(_) | Self::LoginRequired(_) => StatusCode::FORBIDDEN,
+            Self::HasRules(_) | Self::LoginRequired(_) | Self::UnnamedLogin(_) => {
+                StatusCode::FORBIDDEN
+            }
             Self::NotReady | Self::NoValue(..) => StatusCode::SERVICE_UNAVAILABLE,
             Self::OtherAudience { .. } | Self::NoAudience(_) | Self::SameAudience { .. } => {
                 StatusCode::BAD_REQUEST
@@ -134,7 +140,8 @@ pub(crate) fn provider<'a>(
 }
 
 /// Like [`provider`], for one request. Unless a provider is named, Azure's endpoint serves the one with
-/// a token for the requested resource.
+/// a token for the requested resource. That may be a login only if it is the one provider with Azure's
+/// variables, because a login may be attached just for its placeholder, for example to send mail.
 pub(crate) fn provider_for<'a>(
     snapshot: &'a Snapshot,
     metadata: &Metadata,
@@ -147,6 +154,13 @@ pub(crate) fn provider_for<'a>(
 
     match audience::choose_azure(snapshot, &request.decoded_parameter("resource")) {
         Ok(token) => {
+            let is_expected = || {
+                provider(snapshot, metadata, target).is_ok_and(|only| only.name == token.provider())
+            };
+            if token.is_login() && !is_expected() {
+                return Err(MetadataProblem::UnnamedLogin(token.provider().to_owned()));
+            }
+
             let named = Metadata {
                 cloud: Cloud::Azure,
                 provider: Some(token.provider().to_owned()),
@@ -187,7 +201,10 @@ pub(crate) fn warn_of_further_live_tokens(state: &AgentState, metadata: &Metadat
             cloud: Cloud::Azure,
             provider: Some(name.to_owned()),
         };
-        if expected != Ok(name) && provider(&snapshot, &named, &state.target).is_ok() {
+        if expected != Ok(name)
+            && !token.is_login()
+            && provider(&snapshot, &named, &state.target).is_ok()
+        {
             let text = format!(
                 "--metadata azure gives the program the live token of provider {name}; to serve \
                  only one provider, use --metadata azure=NAME"

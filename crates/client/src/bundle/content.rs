@@ -65,6 +65,7 @@ pub(crate) struct CredentialContent {
     pub(crate) provider_id: Option<String>,
     pub(crate) key: String,
     pub(crate) scopes: Vec<String>,
+    pub(crate) is_login: bool,
     pub(crate) aliases: Vec<String>,
     pub(crate) rival_variables: Vec<String>,
     /// The cluster time until which the API may refuse the token because it is new.
@@ -233,6 +234,7 @@ impl From<v1::BundleCredential> for CredentialContent {
             provider_id: Some(credential.provider_id).filter(|id| !id.is_empty()),
             key: credential.key,
             scopes: credential.scopes,
+            is_login: credential.is_login,
             aliases: credential.aliases,
             rival_variables: credential.rival_variables,
             known_at: credential.known_at_ms.map(UnixMs),

@@ -570,6 +570,11 @@ impl<'a> Credential<'a> {
         &self.content.scopes
     }
 
+    /// Whether its tokens come from a person's login. Always false with replicas before 0.1.11.
+    pub fn is_login(self) -> bool {
+        self.content.is_login
+    }
+
     /// Other variables from which the service's tools take this kind of token.
     pub fn aliases(self) -> &'a [String] {
         &self.content.aliases

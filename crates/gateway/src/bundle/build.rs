@@ -252,7 +252,7 @@ pub(crate) fn build(
     // Likewise, earlier releases do not have this list in their revision.
     let defaults = environment.plain.iter().filter(|plain| plain.is_default);
     bundle.default_variables = defaults.map(|plain| plain.key.clone()).collect();
-    add_granted_scopes(&mut bundle, &environment);
+    describe_logins(&mut bundle, &environment);
     // Without a data key, no agent gets this bundle, because its secret cannot be checked.
     bundle.report_key = report_key::derive(keyring, &inputs.sandbox).unwrap_or_default();
 
@@ -271,14 +271,15 @@ pub(crate) fn build(
     encoded
 }
 
-/// Gives the scopes of its grant to each credential whose mints request none, as after a login. They
+/// Marks each login, and gives it the scopes of its grant if its mints request none. These fields
 /// are no part of the revision, which has to be the same in every release.
-fn add_granted_scopes(bundle: &mut v1::Bundle, environment: &Environment) {
+fn describe_logins(bundle: &mut v1::Bundle, environment: &Environment) {
     for (encoded, part) in bundle.credentials.iter_mut().zip(&environment.secrets) {
         let Some(refresh) = &part.credential.refresh else {
             continue;
         };
-        if !encoded.scopes.is_empty() || !refresh.config.strategy.has_long_lived_grant() {
+        encoded.is_login = refresh.config.strategy.has_long_lived_grant();
+        if !encoded.is_login || !encoded.scopes.is_empty() {
             continue;
         }
 
@@ -486,6 +487,7 @@ impl Assembler<'_> {
                 .attachment
                 .variable(&part.credential.id.key)
                 .to_string(),
+            is_login: false,
             scopes: refresh
                 .map(|refresh| refresh.config.requested_scopes())
                 .unwrap_or_default(),

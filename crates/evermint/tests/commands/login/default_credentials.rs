@@ -60,7 +60,7 @@ async fn a_google_client_gets_the_login_whose_scope_the_user_has_granted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_azure_client_gets_the_login_for_its_resource_and_its_live_token_is_announced() {
+async fn an_azure_client_gets_the_login_for_its_resource_and_its_live_token_only_by_name() {
     const SEARCH: &str = "https://search.azure.com";
     const WARNING: &str = "the live token of provider p;";
     let (env, service) = (TestEnv::start().await, Service::start(|_| None).await);
@@ -79,9 +79,12 @@ async fn an_azure_client_gets_the_login_for_its_resource_and_its_live_token_is_a
     let live =
         format!(r#"-H "X-Identity-Header: $IDENTITY_HEADER" $IDENTITY_ENDPOINT?resource={SEARCH}"#);
     let answer = ask(&env, "--metadata=azure", &live);
+    assert!(!answer.contains(r#""access_token":"at-"#), "{answer}");
+    assert!(answer.contains("only with --metadata azure=p"), "{answer}");
+    assert!(!answer.contains(WARNING), "{answer}");
+
+    let answer = ask(&env, "--metadata=azure=p", &live);
     assert!(answer.contains(r#""access_token":"at-"#), "{answer}");
-    assert_eq!(answer.matches("the live token of").count(), 1, "{answer}");
-    assert!(answer.contains(WARNING), "{answer}");
 
     let answer = ask(&env, "--metadata=azure=model", &live);
     assert!(
