@@ -36,6 +36,7 @@ use crate::follow::pool::Pool;
 use crate::follow::resolve::{Resolve, SystemResolver};
 use crate::follow::scheduler::Scheduler;
 use crate::follow::url::Url;
+use crate::login::changes::watch_login;
 use crate::login::sandbox_token::{InitialToken, Renewals, TokenRenewer};
 use crate::login::token_file::TokenFile;
 use crate::login::token_source::TokenSource;
@@ -67,6 +68,8 @@ pub struct Builder {
     issuer: Option<Arc<dyn TokenSource>>,
     /// Set if the clients of many sandboxes share their connections.
     pool: Option<Arc<Pool>>,
+    /// Set if they share a login too.
+    pub(crate) login_changes: Option<watch::Receiver<()>>,
     replica_addresses: Option<mpsc::Sender<Vec<String>>>,
 }
 
@@ -96,6 +99,7 @@ impl Default for Builder {
             resolver: Arc::new(SystemResolver),
             issuer: None,
             pool: None,
+            login_changes: None,
             replica_addresses: None,
         }
     }
@@ -347,6 +351,9 @@ impl Builder {
             endpoints: Endpoints::new(backoff, preferred, jitter()),
             next_failback: Instant::now() + self.timing.failback,
             scheduler: Scheduler::new(self.timing.clone(), jitter()),
+            login_changes: self
+                .login_changes
+                .unwrap_or_else(|| watch_login(&runtime, source.clone())),
             connections: Connections {
                 urls,
                 ca: self.ca,
@@ -356,7 +363,9 @@ impl Builder {
                 clock: self.clock,
                 timing: self.timing,
                 channels: HashMap::new(),
-                group: self.pool.map(|pool| pool.join()),
+                group: self.pool.as_ref().map(|pool| pool.join()),
+                pool: self.pool,
+                shared: HashMap::new(),
                 replica_addresses: self.replica_addresses,
             },
             addresses,
@@ -386,6 +395,8 @@ impl Builder {
             timing: self.timing.clone(),
             channels: HashMap::new(),
             group: None,
+            pool: None,
+            shared: HashMap::new(),
             replica_addresses: None,
         })
     }

@@ -2,10 +2,12 @@
 //! sandbox's secret together with its own login.
 
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use evermint_core::provider::SANDBOX_SECRET_PREFIX;
 use evermint_core::secret::Secret;
+use tokio::runtime::Handle;
+use tokio::sync::watch;
 use tonic::Code;
 
 use crate::builder::Builder;
@@ -13,11 +15,14 @@ use crate::client::Client;
 use crate::error::Error;
 use crate::follow::check_in::AgentConnection;
 use crate::login::agent::{AgentLogin, ShownSecret};
+use crate::login::changes::watch_login;
 
 /// Creates a client for each sandbox whose secret it is given. They share their connections.
 pub struct SharedClients {
     settings: Builder,
     login: Arc<AgentLogin>,
+    /// Reports changes of `login` to all clients, so that only one task reads it regularly.
+    login_changes: OnceLock<watch::Receiver<()>>,
 }
 
 impl SharedClients {
@@ -30,6 +35,7 @@ impl SharedClients {
         Ok(Self {
             settings: settings.pooled()?,
             login: Arc::new(login),
+            login_changes: OnceLock::new(),
         })
     }
 
@@ -38,11 +44,19 @@ impl SharedClients {
     /// # Errors
     /// As [`Builder::build`].
     pub fn follow(&self, secret: Secret) -> Result<Client, Error> {
-        let agent = Arc::clone(&self.login);
-        self.settings
-            .clone()
-            .token_source(ShownSecret { secret, agent })
-            .build()
+        let runtime = Handle::try_current().map_err(|e| Error::setting("runtime", e))?;
+        let shown = |secret| ShownSecret {
+            secret,
+            agent: Arc::clone(&self.login),
+        };
+        let login_changes = self.login_changes.get_or_init(|| {
+            let without_sandbox = shown(SANDBOX_SECRET_PREFIX.into());
+            watch_login(&runtime, Some(Arc::new(without_sandbox)))
+        });
+
+        let mut settings = self.settings.clone().token_source(shown(secret));
+        settings.login_changes = Some(login_changes.clone());
+        settings.build()
     }
 
     /// Opens the agent's own connection to the cluster.

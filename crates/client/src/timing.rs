@@ -35,7 +35,8 @@ pub struct Timing {
     pub rewatch: Duration,
     /// Interval of DNS lookups, ± 25 %.
     pub resolve: Duration,
-    /// Interval of attempts to return to the preferred endpoint.
+    /// Interval of attempts to return to the preferred endpoint. The clients of a shared agent
+    /// that has none each return to a random one, so that their streams spread.
     pub failback: Duration,
 }
 

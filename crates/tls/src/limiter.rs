@@ -9,7 +9,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::io;
-use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, ready};
@@ -31,6 +31,10 @@ const PREFACE: usize = 24;
 /// The pause after an error of the listener. Without free file descriptors, each attempt fails
 /// immediately, and a loop would take a whole core.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
+
+/// The connections that the server's own machine may have even if the port is full, so that an
+/// operator can still connect there, or through a forwarded port.
+const LOCAL_RESERVE: usize = 16;
 
 /// Minimum time between two warnings about dropped connections.
 const WARN_EVERY: Duration = Duration::from_secs(60);
@@ -289,7 +293,14 @@ impl OpenConnections {
             let busiest = table.busiest(|a| a.pending.len());
             table.close_oldest(busiest?.0);
         }
-        if table.all >= limits.connections {
+
+        let is_local = [
+            Ipv4Addr::LOCALHOST.into(),
+            network(Ipv6Addr::LOCALHOST.into()),
+        ]
+        .contains(&address);
+        let is_reserved = is_local && own < LOCAL_RESERVE;
+        if table.all >= limits.connections && !is_reserved {
             // A connection of the address with the most connections is closed first, but only if
             // that address has more than this one would have with the new connection.
             let (busiest, count) = table.busiest(AddressConnections::len)?;

@@ -104,3 +104,11 @@ def test_a_confirmation_is_not_repeated_while_the_replica_waits_for_the_issuer(c
     monkeypatch.setattr("evermint._api.ATTEMPT_TIMEOUT", 0.1)
     monkeypatch.setattr(cluster, "answer", answer)
     assert evermint.Backend().confirm("calendar", "ann", "made-up") == {"verdict": "retrying", "pending": True}
+
+
+def test_a_cluster_that_stays_unavailable_gets_fewer_and_fewer_requests(cluster):
+    cluster.answers = [error(503, "no-leader")] * 100
+    with pytest.raises(evermint.UnavailableError):
+        evermint.Backend(timeout=3)._api.request("GET", "/v1/sandboxes")
+    # The pauses are at least 0.18, 0.37, 0.75 and 1.5 seconds.
+    assert len(cluster.requests) <= 5

@@ -22,8 +22,9 @@ use tonic::{Request, Streaming};
 
 use crate::error::Error;
 use crate::follow::endpoints::EndpointAddress;
-use crate::follow::failure::CallFailure;
-use crate::follow::pool::Group;
+use crate::follow::failure::{CallFailure, CallFailureKind};
+use crate::follow::pool::{Group, Pool};
+use crate::follow::shared_endpoint::{Priority, SharedEndpoint, Turn};
 use crate::follow::url::Url;
 use crate::login::token_source::TokenSource;
 use crate::timing::Timing;
@@ -48,6 +49,9 @@ pub(crate) struct Connections {
     pub(crate) channels: HashMap<EndpointAddress, Channel>,
     /// The source of `channels`, if other clients use them too.
     pub(crate) group: Option<Arc<Group>>,
+    /// The source of `shared`. Without it, requests need no turn.
+    pub(crate) pool: Option<Arc<Pool>>,
+    pub(crate) shared: HashMap<EndpointAddress, Arc<SharedEndpoint>>,
     /// Receives the addresses that the replicas advertise.
     pub(crate) replica_addresses: Option<mpsc::Sender<Vec<String>>>,
 }
@@ -60,6 +64,47 @@ pub(crate) type OpenStream = (
 );
 
 impl Connections {
+    /// Joins the other clients of the pool at these endpoints, and leaves them at all others.
+    pub(crate) fn share(&mut self, targets: impl Iterator<Item = EndpointAddress>) {
+        if let Some(pool) = &self.pool {
+            let shared = targets.map(|target| (target, pool.endpoint(target)));
+            self.shared = shared.collect();
+        }
+    }
+
+    /// Waits until a request may be sent to `target`.
+    pub(crate) fn turn(
+        &self,
+        target: EndpointAddress,
+        priority: Priority,
+    ) -> impl Future<Output = Turn> + use<> {
+        let shared = self.shared.get(&target).cloned();
+        async move {
+            match shared {
+                Some(shared) => shared.turn(priority).await,
+                None => Turn::default(),
+            }
+        }
+    }
+
+    /// Whether the last request of any client in the pool has got no response from `target`.
+    pub(crate) fn is_unreachable(&self, target: EndpointAddress) -> bool {
+        let shared = self.shared.get(&target);
+        shared.is_some_and(|shared| shared.is_unreachable())
+    }
+
+    pub(crate) fn record_response(&self, target: EndpointAddress) {
+        if let Some(shared) = self.shared.get(&target) {
+            shared.record(true);
+        }
+    }
+
+    pub(crate) fn record_failure(&self, target: EndpointAddress, failure: &CallFailure) {
+        if let Some(shared) = self.shared.get(&target) {
+            shared.record(!failure.is_unanswered);
+        }
+    }
+
     /// Requests the bundle once. Also returns the time of the request on this machine's clock.
     pub(crate) async fn call(
         &mut self,
@@ -72,7 +117,7 @@ impl Connections {
         let outcome = timeout(bound, attempt).await;
         outcome.unwrap_or_else(|_| {
             self.channels.remove(&target);
-            Err(CallFailure::transient(format!(
+            Err(CallFailure::unanswered(format!(
                 "no answer within {bound:?}"
             )))
         })
@@ -102,30 +147,43 @@ impl Connections {
         target: EndpointAddress,
         request: v1::WatchBundleRequest,
     ) -> Result<OpenStream, CallFailure> {
-        let bound = self.timing.attempt;
-        let mut client = bundles_client(self.channel(target)?);
-        let attempt = async {
-            let request = authenticated(self.source.as_deref(), request).await?;
-            let sent = self.clock.read().boot;
-            let answer = client.watch_bundle(request).await;
-            let answer = answer.map_err(|s| CallFailure::from_stream(&s, false))?;
-            self.report_replica_addresses(answer.metadata());
-            let mut stream = answer.into_inner();
-            let message = next(&mut stream, bound).await?;
-            Ok((sent, message, stream))
-        };
-        let outcome = timeout(bound, attempt).await;
-        outcome.unwrap_or_else(|_| {
+        let channel = self.channel(target)?;
+        let opened = self.watch_on(channel, request).await;
+        if let Err(failure) = &opened
+            && matches!(failure.kind, CallFailureKind::Silent(_))
+        {
             self.channels.remove(&target);
-            Err(CallFailure::silent(bound))
-        })
+        }
+        opened
     }
 
-    fn report_replica_addresses(&self, response: &MetadataMap) {
-        if let Some(Ok(slot)) = self.replica_addresses.as_ref().map(|s| s.try_reserve())
-            && let Some(Ok(list)) = response.get(REPLICAS).map(MetadataValue::to_str)
-        {
-            slot.send(list.split(',').map(str::to_owned).collect());
+    /// Like [`watch`](Self::watch), but on a given channel. The timeout starts at the first poll.
+    pub(crate) fn watch_on(
+        &self,
+        channel: Channel,
+        request: v1::WatchBundleRequest,
+    ) -> impl Future<Output = Result<OpenStream, CallFailure>> + use<> {
+        let bound = self.timing.attempt;
+        let source = self.source.clone();
+        let clock = Arc::clone(&self.clock);
+        let replica_addresses = self.replica_addresses.clone();
+
+        async move {
+            let attempt = async {
+                let request = authenticated(source.as_deref(), request).await?;
+                let sent = clock.read().boot;
+                let answer = bundles_client(channel).watch_bundle(request).await;
+                let answer = answer.map_err(|s| CallFailure::from_stream(&s, false))?;
+                if let Some(sender) = &replica_addresses {
+                    report_replica_addresses(sender, answer.metadata());
+                }
+
+                let mut stream = answer.into_inner();
+                let message = next(&mut stream, bound).await?;
+                Ok((sent, message, stream))
+            };
+            let outcome = timeout(bound, attempt).await;
+            outcome.unwrap_or_else(|_| Err(CallFailure::silent(bound)))
         }
     }
 
@@ -177,6 +235,14 @@ impl Connections {
         let configs = evermint_tls::following(ca, self.certificate.clone(), &self.tls_files);
         let configs = configs.map_err(CallFailure::transient)?;
         Ok(Connector::new(configs, name))
+    }
+}
+
+fn report_replica_addresses(sender: &mpsc::Sender<Vec<String>>, response: &MetadataMap) {
+    if let Ok(slot) = sender.try_reserve()
+        && let Some(Ok(list)) = response.get(REPLICAS).map(MetadataValue::to_str)
+    {
+        slot.send(list.split(',').map(str::to_owned).collect());
     }
 }
 

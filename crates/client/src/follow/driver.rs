@@ -27,10 +27,12 @@ use crate::follow::connections;
 use crate::follow::connections::Connections;
 use crate::follow::endpoints::{EndpointAddress, Endpoints, Selection};
 use crate::follow::failure::{CallFailure, CallFailureKind};
+use crate::follow::handover::Handover;
 use crate::follow::lookup::Addresses;
 use crate::follow::report::ActiveEndpoint;
 use crate::follow::scheduler::{Scheduler, SchedulerStep};
 use crate::follow::search::{Found, Search, Wanted};
+use crate::follow::shared_endpoint::{Priority, Turn};
 use crate::login::sandbox_token::CurrentToken;
 use crate::names;
 use crate::placeholder::Placeholders;
@@ -38,6 +40,17 @@ use crate::state::{ClientState, ReaderNotifications};
 
 /// How much earlier than the client a replica may see the end of a sandbox's lifetime.
 const EXPIRY_TOLERANCE: Duration = Duration::from_secs(1);
+
+type BundleStream = Streaming<v1::WatchBundleResponse>;
+
+/// Why the client has stopped reading a stream.
+enum StreamEnd {
+    Failed(CallFailure),
+    /// Its token has expired, or the client has found a replica with a leader.
+    Left,
+    /// Another stream is open already.
+    Replaced(EndpointAddress, Box<BundleStream>),
+}
 
 /// Runs this crate's state machines against the network and the clock. [`Endpoints`] chooses the
 /// replica, [`Scheduler`] chooses between streaming and polling, and [`NewestBundle`] rejects
@@ -59,6 +72,8 @@ pub(crate) struct Driver {
     pub(crate) endpoints: Endpoints,
     pub(crate) scheduler: Scheduler,
     pub(crate) connections: Connections,
+    /// Reports that the login was replaced. It is closed if that cannot be noticed.
+    pub(crate) login_changes: watch::Receiver<()>,
     /// The latest DNS results.
     pub(crate) addresses: watch::Receiver<Addresses>,
     /// Asks for an early DNS lookup.
@@ -68,7 +83,7 @@ pub(crate) struct Driver {
     pub(crate) progress: watch::Sender<ReaderNotifications>,
     /// The origin of the times that `endpoints` and `scheduler` get.
     pub(crate) since: Instant,
-    /// When to try the preferred endpoint again while another one serves.
+    /// When to try the endpoint at which the client belongs again, while another one serves.
     pub(crate) next_failback: Instant,
     /// The endpoint that sent the last update; `None` before the first update and during an outage.
     pub(crate) active_endpoint: Option<EndpointAddress>,
@@ -95,42 +110,81 @@ impl Driver {
 
     async fn keep_updating(&mut self) {
         self.update_addresses();
+        let mut has_just_called = false;
         loop {
             if self.addresses.has_changed().unwrap_or(false) {
                 self.update_addresses();
             }
             self.fail_back().await;
 
-            let selection = self.endpoints.pick(self.now());
-            let step = self.scheduler.step(self.now());
-            match (selection, step) {
+            match (self.pick(), self.scheduler.step(self.now())) {
                 (Selection::NoAddress, _) => self.wait_for_address().await,
                 (Selection::Wait(delay), _) => self.wait_for_backoff(delay).await,
                 (Selection::Use(_), SchedulerStep::Pause(delay)) => sleep(delay).await,
-                (Selection::Use(target), SchedulerStep::Call)
-                    if self.scheduler.suspects_proxy() =>
-                {
-                    self.call_or_move_on(target).await;
+                (Selection::Use(target), SchedulerStep::Call) => {
+                    let Some(turn) = self.turn(target).await else {
+                        continue;
+                    };
+                    has_just_called = if self.scheduler.suspects_proxy() {
+                        self.call_or_move_on(target, turn).await
+                    } else {
+                        self.call(target, turn).await
+                    };
                 }
-                (Selection::Use(target), SchedulerStep::Call) => self.call(target).await,
-                (Selection::Use(target), SchedulerStep::Watch) => self.watch(target).await,
+                // An answered call has shown that the replica keeps up. A proxy may hold back the
+                // stream that follows, and that must not use up the turns of other sandboxes.
+                (Selection::Use(target), SchedulerStep::Watch) if has_just_called => {
+                    has_just_called = false;
+                    self.watch(target, Turn::default()).await;
+                }
+                (Selection::Use(target), SchedulerStep::Watch) => {
+                    if let Some(turn) = self.turn(target).await {
+                        self.watch(target, turn).await;
+                    }
+                }
             }
         }
     }
 
-    /// Switches back to the preferred endpoint if it responds and has a leader. Returns whether it
-    /// did.
-    async fn fail_back(&mut self) -> bool {
-        if Instant::now() < self.next_failback {
-            return false;
+    fn pick(&mut self) -> Selection {
+        self.endpoints
+            .avoid(|target| self.connections.is_unreachable(target));
+        self.endpoints.pick(self.now())
+    }
+
+    /// Waits for a turn at `target`. `None` if other sandboxes have found it unreachable meanwhile,
+    /// and there is a better choice.
+    async fn turn(&mut self, target: EndpointAddress) -> Option<Turn> {
+        let turn = self.connections.turn(target, self.priority()).await;
+        let has_alternative =
+            self.connections.is_unreachable(target) && self.pick() != Selection::Use(target);
+        (!has_alternative).then_some(turn)
+    }
+
+    /// The priority of a request while there is no stream.
+    fn priority(&self) -> Priority {
+        if self.cache.held().is_some() {
+            Priority::Unwatched
+        } else if self.has_access_ended {
+            Priority::Background
+        } else {
+            Priority::New
+        }
+    }
+
+    /// Switches back to the preferred endpoint if it responds and has a leader. This is for a client
+    /// that polls; one with a stream uses a [`Handover`].
+    async fn fail_back(&mut self) {
+        if Instant::now() < self.next_failback || !self.scheduler.is_polling() {
+            return;
         }
         self.next_failback = Instant::now() + self.connections.timing.failback;
 
         let Some(target) = self.endpoints.better(self.now()) else {
-            return false;
+            return;
         };
         let updated = match self.fetch(target).await {
-            Ok((_, update)) if update.lacks_leader => return false,
+            Ok((_, update)) if update.lacks_leader => return,
             Ok((sent, update)) => self.update(target, update, Some(sent)),
             Err(failure) => Err(failure),
         };
@@ -139,19 +193,44 @@ impl Driver {
                 self.state.counters.calls_answered.inc();
                 self.state.counters.failbacks.inc();
                 self.endpoints.succeeded(target);
-                true
             }
-            Err(failure) => {
-                self.state.counters.calls_failed.inc();
-                tracing::debug!(
-                    { names::ENDPOINT } = self.name(target),
-                    { names::CAUSE } = %failure.kind,
-                    "preferred endpoint is still not available"
-                );
-                let now = self.now();
-                self.endpoints.failed(target, now, None, failure.pushback);
-                false
-            }
+            Err(failure) => self.on_failback_failure(target, &failure),
+        }
+    }
+
+    /// The endpoint to which the stream should move, if it is worth an attempt.
+    fn failback_target(&mut self) -> Option<EndpointAddress> {
+        let (now, timing) = (self.now(), &self.connections.timing);
+        if self.connections.pool.is_none() {
+            self.next_failback = Instant::now() + timing.failback;
+            return self.endpoints.better(now);
+        }
+
+        self.next_failback = Instant::now() + self.endpoints.spread(timing.failback);
+        let home = self.endpoints.home(now)?;
+        let shared = self.connections.shared.get(&home)?;
+        shared.admits_probe(timing.attempt).then_some(home)
+    }
+
+    fn on_failback_failure(&mut self, target: EndpointAddress, failure: &CallFailure) {
+        self.state.counters.calls_failed.inc();
+        tracing::debug!(
+            { names::ENDPOINT } = self.name(target),
+            { names::CAUSE } = %failure.kind,
+            "preferred endpoint is still not available"
+        );
+
+        self.connections.record_failure(target, failure);
+        let now = self.now();
+        self.endpoints.failed(target, now, None, failure.pushback);
+    }
+
+    fn watch_request(&self) -> v1::WatchBundleRequest {
+        v1::WatchBundleRequest {
+            sandbox: self.sandbox.clone(),
+            workspace: self.workspace.clone(),
+            min_generation: self.cache.newest_generation().0,
+            known_revision: self.cache.revision().to_owned(),
         }
     }
 
@@ -178,15 +257,23 @@ impl Driver {
     }
 
     /// Stores the bundle of `target`, or that of a better replica if `target` has no leader.
-    async fn update_from_best(&mut self, target: EndpointAddress) -> Result<(), CallFailure> {
+    async fn update_from_best(
+        &mut self,
+        target: EndpointAddress,
+        turn: Turn,
+    ) -> Result<(), CallFailure> {
         let (sent, update) = self.fetch(target).await?;
+        drop(turn);
+
         let wanted = if update.is_outdated() {
             Wanted::Recent
         } else {
             Wanted::Current
         };
         if update.lacks_leader
-            && let Some(found) = self.search(target, wanted, STALE_WAIT).await
+            && let Some(found) = self
+                .search(target, wanted, self.priority(), STALE_WAIT)
+                .await
             && self.move_to(found)
         {
             return Ok(());
@@ -202,6 +289,7 @@ impl Driver {
         &mut self,
         stale: EndpointAddress,
         wanted: Wanted,
+        priority: Priority,
         wait: Duration,
     ) -> BoxFuture<'static, Option<Found>> {
         let search = Search {
@@ -210,6 +298,7 @@ impl Driver {
             request: self.bundle_request(),
             enforcement: self.enforcement,
             wanted,
+            priority,
         };
         search.start(&mut self.connections, wait)
     }
@@ -241,9 +330,10 @@ impl Driver {
         }
     }
 
-    /// Makes a single request, and records its outcome for the endpoint and the scheduler.
-    async fn call(&mut self, target: EndpointAddress) {
-        match self.update_from_best(target).await {
+    /// Makes a single request, and records its outcome for the endpoint and the scheduler. Returns
+    /// whether it was answered.
+    async fn call(&mut self, target: EndpointAddress, turn: Turn) -> bool {
+        match self.update_from_best(target, turn).await {
             Ok(()) => {
                 self.state.counters.calls_answered.inc();
 
@@ -259,22 +349,27 @@ impl Driver {
                          instead for a while"
                     );
                 }
+                true
             }
-            Err(failure) => self.on_call_failure(target, failure),
+            Err(failure) => {
+                self.on_call_failure(target, failure);
+                false
+            }
         }
     }
 
     /// Makes the request that follows a stream which ended early. An unanswered ping ends a stream
     /// in the same way as a proxy does, so `target` may be frozen, and only gets a head start.
-    async fn call_or_move_on(&mut self, target: EndpointAddress) {
-        let search = self.search(target, Wanted::Recent, self.connections.timing.attempt);
+    async fn call_or_move_on(&mut self, target: EndpointAddress, turn: Turn) -> bool {
+        let wait = self.connections.timing.attempt;
+        let search = self.search(target, Wanted::Recent, self.priority(), wait);
         let delayed_search = sleep(HEAD_START).then(|()| search);
         tokio::select! {
-            () = self.call(target) => {}
+            is_answered = self.call(target, turn) => is_answered,
             Some(found) = delayed_search => {
-                let failure = CallFailure::transient("its stream ended, and it does not respond");
+                let failure = CallFailure::unanswered("its stream ended, and it does not respond");
                 self.on_call_failure(target, failure);
-                self.move_to(found);
+                self.move_to(found)
             }
         }
     }
@@ -285,32 +380,35 @@ impl Driver {
         self.on_endpoint_failure(target, failure);
     }
 
-    /// Opens a stream, and publishes its updates until it closes.
-    async fn watch(&mut self, target: EndpointAddress) {
-        let request = v1::WatchBundleRequest {
-            sandbox: self.sandbox.clone(),
-            workspace: self.workspace.clone(),
-            min_generation: self.cache.newest_generation().0,
-            known_revision: self.cache.revision().to_owned(),
-        };
-        let opened = self.connections.watch(target, request).await;
-        let opened_at = Instant::now();
+    /// Opens a stream, and publishes its updates and those of its successors until one closes.
+    async fn watch(&mut self, mut target: EndpointAddress, turn: Turn) {
+        self.login_changes.mark_unchanged();
+        let opened = self.connections.watch(target, self.watch_request()).await;
+        let mut opened_at = Instant::now();
 
-        let failure = match opened {
-            Ok((sent, first, stream)) => {
-                let update = ReceivedUpdate::message(first, self.enforcement);
-                match self.update(target, update, Some(sent)) {
-                    Ok(()) => match self.follow(target, stream).await {
-                        Some(failure) => failure,
-                        None => return self.scheduler.ended(opened_at.elapsed()),
-                    },
-                    Err(failure) => failure,
+        let opened = opened.and_then(|(sent, first, stream)| {
+            let update = ReceivedUpdate::message(first, self.enforcement);
+            self.update(target, update, Some(sent)).map(|()| stream)
+        });
+        // After a failure, the turn ends only when the other sandboxes can know of it.
+        let mut stream = match opened {
+            Ok(stream) => stream,
+            Err(failure) => return self.on_stream_failure(target, failure, Duration::ZERO),
+        };
+        drop(turn);
+
+        loop {
+            match self.follow(target, stream).await {
+                StreamEnd::Failed(failure) => {
+                    return self.on_stream_failure(target, failure, opened_at.elapsed());
+                }
+                StreamEnd::Left => return self.scheduler.ended(opened_at.elapsed()),
+                StreamEnd::Replaced(new_target, successor) => {
+                    self.scheduler.ended(opened_at.elapsed());
+                    (target, stream, opened_at) = (new_target, *successor, Instant::now());
                 }
             }
-            Err(failure) => failure,
-        };
-
-        self.on_stream_failure(target, failure, opened_at.elapsed());
+        }
     }
 
     /// Decides whether a stream that failed after `lifetime` counts against its endpoint.
@@ -345,13 +443,8 @@ impl Driver {
         }
     }
 
-    /// Reads a stream until it fails. Returns `None` if it ended because its token expired or
-    /// because the client has moved to a better endpoint.
-    async fn follow(
-        &mut self,
-        target: EndpointAddress,
-        mut stream: Streaming<v1::WatchBundleResponse>,
-    ) -> Option<CallFailure> {
+    /// Reads a stream until it ends or has a successor.
+    async fn follow(&mut self, target: EndpointAddress, mut stream: BundleStream) -> StreamEnd {
         self.state.counters.streams_begun.inc();
         self.endpoints.serves(target);
 
@@ -360,24 +453,55 @@ impl Driver {
         let mut search = Fuse::terminated();
         let mut searches = 0;
         let mut next_search = Instant::now();
+        let mut handover = Fuse::terminated();
+        let mut handovers = 0;
+        // When to open a successor with the new login; `None` if this stream has the newest one.
+        let mut next_login = None;
         loop {
             let left = silence.saturating_sub(arrival.elapsed());
             let message = tokio::select! {
                 message = connections::next(&mut stream, left) => message,
-                () = sleep_until(self.next_failback) => {
-                    if self.fail_back().await {
-                        return None;
+                Ok(()) = self.login_changes.changed() => {
+                    // A running handover may have read the previous login.
+                    handover = Fuse::terminated();
+                    (handovers, next_login) = (0, Some(Instant::now()));
+                    continue;
+                }
+                () = sleep_until(next_login.unwrap_or(arrival)),
+                    if next_login.is_some() && handover.is_terminated() =>
+                {
+                    handover = self.start_handover(target).fuse();
+                    continue;
+                }
+                () = sleep_until(self.next_failback), if handover.is_terminated() => {
+                    if let Some(better) = self.failback_target() {
+                        handover = self.start_handover(better).fuse();
+                    }
+                    continue;
+                }
+                ended = &mut handover => {
+                    match self.finish_handover(target, ended) {
+                        Ok(replaced) => return replaced,
+                        // The stream goes on until its own login ends.
+                        Err(failure) if failure.kind.refusal().is_some() => next_login = None,
+                        Err(failure) if next_login.is_some() => {
+                            handovers += 1;
+                            let backoff = self.endpoints.search_backoff(handovers);
+                            let pause = backoff.max(failure.pushback.unwrap_or_default());
+                            next_login = Some(Instant::now() + pause);
+                        }
+                        Err(_) => {}
                     }
                     continue;
                 }
                 () = sleep_until(next_search), if self.lacks_leader && search.is_terminated() => {
                     let wait = self.connections.timing.attempt;
-                    search = self.search(target, Wanted::Current, wait).fuse();
+                    search = self.search(target, Wanted::Current, Priority::Background, wait).fuse();
                     continue;
                 }
                 found = &mut search => {
                     if let Some(found) = found && self.move_to(found) {
-                        return None;
+                        return StreamEnd::Left;
                     }
                     searches += 1;
                     next_search = Instant::now() + self.endpoints.search_backoff(searches);
@@ -388,17 +512,17 @@ impl Driver {
             let message = match message {
                 Ok(message) => message,
                 Err(failure) if matches!(failure.kind, CallFailureKind::Silent(_)) => {
-                    return Some(CallFailure::silent(silence));
+                    return StreamEnd::Failed(CallFailure::silent(silence));
                 }
                 // The next stream is opened with the current token.
-                Err(failure) if failure.kind.is_end_of_token() => return None,
-                Err(failure) => return Some(failure),
+                Err(failure) if failure.kind.is_end_of_token() => return StreamEnd::Left,
+                Err(failure) => return StreamEnd::Failed(failure),
             };
             arrival = Instant::now();
 
             let update = ReceivedUpdate::message(message, self.enforcement);
             if let Err(failure) = self.update(target, update, None) {
-                return Some(failure);
+                return StreamEnd::Failed(failure);
             }
             self.endpoints.succeeded(target);
             if !self.lacks_leader {
@@ -409,6 +533,51 @@ impl Driver {
         }
     }
 
+    fn start_handover(&mut self, target: EndpointAddress) -> BoxFuture<'static, Handover> {
+        let request = self.watch_request();
+        Handover::start(&mut self.connections, target, request, self.enforcement)
+    }
+
+    /// Takes the first update of a successor to the stream at `current`.
+    ///
+    /// A failure never ends the sandbox's access: the stream that is still open reports that.
+    fn finish_handover(
+        &mut self,
+        current: EndpointAddress,
+        handover: Handover,
+    ) -> Result<StreamEnd, CallFailure> {
+        let target = handover.target;
+        let is_failback = target != current;
+
+        let accepted = handover.opened.and_then(|successor| {
+            let first = successor.first;
+            if first.lacks_leader && is_failback {
+                return Err(CallFailure::transient("the replica has no leader"));
+            }
+            // A message without a bundle confirms the revision in the request, and no later one.
+            if first.content.is_none() && handover.known_revision != self.cache.revision() {
+                return Err(CallFailure::transient("the bundle has changed meanwhile"));
+            }
+            self.update(target, first, Some(successor.sent))?;
+            Ok(StreamEnd::Replaced(target, Box::new(successor.stream)))
+        });
+
+        match &accepted {
+            Ok(_) if is_failback => {
+                self.state.counters.failbacks.inc();
+                self.endpoints.succeeded(target);
+            }
+            Ok(_) => {}
+            Err(failure) if is_failback => self.on_failback_failure(target, failure),
+            Err(failure) => tracing::debug!(
+                { names::ENDPOINT } = self.name(target),
+                { names::CAUSE } = %failure.kind,
+                "cannot open a stream with the new login"
+            ),
+        }
+        accepted
+    }
+
     /// Stores and publishes an update. `sent` is the time of the request if this is its response.
     fn update(
         &mut self,
@@ -416,6 +585,10 @@ impl Driver {
         update: ReceivedUpdate,
         sent: Option<MonoMs>,
     ) -> Result<(), CallFailure> {
+        if sent.is_some() {
+            self.connections.record_response(target);
+        }
+
         let lacks_leader = update.lacks_leader;
         if lacks_leader && self.has_access_ended {
             return Err(CallFailure::transient(RejectedUpdate::AccessEnded));
@@ -516,6 +689,8 @@ impl Driver {
     /// says about the sandbox: it drops the bundle if access has ended, and asks for another token
     /// if the current one was refused.
     fn on_endpoint_failure(&mut self, target: EndpointAddress, failure: CallFailure) {
+        self.connections.record_failure(target, &failure);
+
         let endpoint = self.name(target);
         let cause = &failure.kind;
         if self.reported {
@@ -614,6 +789,7 @@ impl Driver {
 
         let channels = &mut self.connections.channels;
         channels.retain(|target, _| self.endpoints.knows(*target));
+        self.connections.share(self.endpoints.all());
     }
 
     fn name(&self, target: EndpointAddress) -> String {

@@ -64,6 +64,8 @@ struct EndpointHealth {
     target: EndpointAddress,
     /// Random, so that the sandboxes of a cluster spread over its replicas.
     rank: u64,
+    /// Other clients could not reach it, so it is the last choice.
+    is_avoided: bool,
     /// Number of failures in a row.
     failures: u32,
     /// Not used before this time.
@@ -94,6 +96,7 @@ impl Endpoints {
                 self.known.push(EndpointHealth {
                     target,
                     rank,
+                    is_avoided: false,
                     failures: 0,
                     backoff_until: MonoMs(0),
                     refusal: None,
@@ -106,24 +109,36 @@ impl Endpoints {
         self.known.iter().any(|k| k.target == target)
     }
 
-    /// All endpoints except `target`.
-    pub(crate) fn others(&self, target: EndpointAddress) -> Vec<EndpointAddress> {
-        self.known
-            .iter()
-            .map(|k| k.target)
-            .filter(|other| *other != target)
-            .collect()
+    pub(crate) fn all(&self) -> impl Iterator<Item = EndpointAddress> {
+        self.known.iter().map(|k| k.target)
     }
 
-    /// The pause after this many searches that have found no replica with a leader.
+    /// Takes over what other clients know: `is_unreachable` endpoints become the last choice.
+    pub(crate) fn avoid(&mut self, is_unreachable: impl Fn(EndpointAddress) -> bool) {
+        for known in &mut self.known {
+            known.is_avoided = is_unreachable(known.target);
+        }
+    }
+
+    /// All endpoints except `target`.
+    pub(crate) fn others(&self, target: EndpointAddress) -> Vec<EndpointAddress> {
+        self.all().filter(|other| *other != target).collect()
+    }
+
+    /// A random time from `interval / 2` to `interval`, so that clients do not act together.
+    pub(crate) fn spread(&mut self, interval: Duration) -> Duration {
+        self.jitter.backoff(interval)
+    }
+
+    /// The pause after this many searches or handovers that have failed.
     pub(crate) fn search_backoff(&mut self, searches: u32) -> Duration {
         self.jitter.backoff(self.backoff.after(searches))
     }
 
     /// Selects the endpoint for a request at `now`.
     pub(crate) fn pick(&self, now: MonoMs) -> Selection {
-        // Among the endpoints without a running backoff, prefer few failures, then the current one,
-        // then the preferred URL.
+        // Among the endpoints without a running backoff, prefer one that is not avoided, then few
+        // failures, then the current one, then the preferred URL.
         let best = self
             .known
             .iter()
@@ -131,7 +146,7 @@ impl Endpoints {
             .min_by_key(|k| {
                 let is_current = Some(k.target) == self.current;
                 let is_preferred = Some(k.target.url) == self.preferred;
-                (k.failures, !is_current, !is_preferred, k.rank)
+                (k.is_avoided, k.failures, !is_current, !is_preferred, k.rank)
             });
         if let Some(best) = best {
             return Selection::Use(best.target);
@@ -152,6 +167,16 @@ impl Endpoints {
         let mut candidates = self.known.iter();
         let found = candidates.find(|k| k.target.url == preferred && k.backoff_until <= now)?;
         Some(found.target)
+    }
+
+    /// Like [`better`](Self::better). Without a preferred URL, this is the endpoint that the client
+    /// would pick if none had ever failed.
+    pub(crate) fn home(&self, now: MonoMs) -> Option<EndpointAddress> {
+        if self.preferred.is_some() {
+            return self.better(now);
+        }
+        let home = self.known.iter().min_by_key(|k| k.rank)?;
+        (self.current != Some(home.target) && home.backoff_until <= now).then_some(home.target)
     }
 
     /// The endpoint began a stream. Its failures are not reset: an endpoint that begins streams and

@@ -26,6 +26,8 @@ pub(crate) struct CallFailure {
     pub(crate) kind: CallFailureKind,
     /// The server asked for this delay before the next request.
     pub(crate) pushback: Option<Duration>,
+    /// No replica has responded, so the failure says nothing about this sandbox.
+    pub(crate) is_unanswered: bool,
 }
 
 /// Failure classes, by what the client does next.
@@ -54,6 +56,14 @@ impl CallFailure {
         Self {
             kind: CallFailureKind::Transient(cause.to_string()),
             pushback: None,
+            is_unanswered: false,
+        }
+    }
+
+    pub(crate) fn unanswered(cause: impl ToString) -> Self {
+        Self {
+            is_unanswered: true,
+            ..Self::transient(cause)
         }
     }
 
@@ -61,6 +71,7 @@ impl CallFailure {
         Self {
             kind: CallFailureKind::Cut(cause.to_string()),
             pushback: None,
+            is_unanswered: true,
         }
     }
 
@@ -68,6 +79,7 @@ impl CallFailure {
         Self {
             kind: CallFailureKind::Silent(bound),
             pushback: None,
+            is_unanswered: true,
         }
     }
 
@@ -91,6 +103,7 @@ impl CallFailure {
             _ => CallFailureKind::Transient(format!("{:?}: {}", status.code(), status.message())),
         };
         Self {
+            is_unanswered: reason.is_none() && kind.refusal().is_none(),
             kind,
             pushback: pushback(status.metadata()),
         }

@@ -18,9 +18,10 @@ use tonic::transport::Channel;
 use crate::follow::endpoints::EndpointAddress;
 use crate::follow::failure::CallFailure;
 use crate::follow::resolve::Resolve;
+use crate::follow::shared_endpoint::SharedEndpoint;
 
-/// Maximum number of clients in a group. Each has one stream open and sometimes sends a report, and
-/// a replica allows 512 concurrent streams per connection.
+/// Maximum number of clients in a group. Each has up to two streams open and sometimes sends a
+/// report, and a replica allows 512 concurrent streams per connection.
 const GROUP_MAX: usize = 128;
 /// How long the result of a lookup is used.
 const LOOKUP_AGE_MAX: Duration = Duration::from_secs(2);
@@ -37,6 +38,7 @@ type Lookup = (
 #[derive(Default)]
 pub(crate) struct Pool {
     groups: Mutex<Vec<Weak<Group>>>,
+    endpoints: Mutex<HashMap<EndpointAddress, Weak<SharedEndpoint>>>,
     lookups: Mutex<HashMap<(String, u16), Lookup>>,
     /// The result of each name's last successful lookup.
     known: Mutex<HashMap<(String, u16), Vec<SocketAddr>>>,
@@ -57,6 +59,22 @@ impl Pool {
             let group = Arc::default();
             groups.push(Arc::downgrade(&group));
             group
+        })
+    }
+
+    /// Returns what all clients share at `target`. It is forgotten when none of them knows that
+    /// address any longer.
+    pub(crate) fn endpoint(&self, target: EndpointAddress) -> Arc<SharedEndpoint> {
+        let mut endpoints = self
+            .endpoints
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        endpoints.retain(|_, endpoint| endpoint.strong_count() > 0);
+        let known = endpoints.get(&target).and_then(Weak::upgrade);
+        known.unwrap_or_else(|| {
+            let endpoint = Arc::default();
+            endpoints.insert(target, Arc::downgrade(&endpoint));
+            endpoint
         })
     }
 }

@@ -18,6 +18,7 @@ use crate::choice::{Probed, find_current};
 use crate::follow::connections::Connections;
 use crate::follow::endpoints::EndpointAddress;
 use crate::follow::failure::CallFailure;
+use crate::follow::shared_endpoint::Priority;
 
 /// Which replicas a search accepts.
 #[derive(Clone, Copy)]
@@ -36,6 +37,7 @@ pub(crate) struct Search {
     pub(crate) request: v1::GetBundleRequest,
     pub(crate) enforcement: Enforcement,
     pub(crate) wanted: Wanted,
+    pub(crate) priority: Priority,
 }
 
 /// A replica that knows more than the stale one.
@@ -66,7 +68,12 @@ impl Search {
         let probes = FuturesUnordered::new();
         for (target, channel) in channels {
             if let Ok(channel) = channel {
+                let turn = connections.turn(target, self.priority);
                 let call = connections.call_on(channel.clone(), self.request.clone());
+                let call = async move {
+                    let _turn = turn.await;
+                    call.await
+                };
                 probes.push(probe(target, channel, call, self.enforcement, self.wanted));
             }
         }

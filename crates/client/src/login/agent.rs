@@ -47,4 +47,8 @@ impl TokenSource for ShownSecret {
     async fn metadata(&self) -> Result<Vec<(&'static str, Secret)>, BoxError> {
         self.agent.metadata().await
     }
+
+    fn may_be_polled(&self) -> bool {
+        true
+    }
 }

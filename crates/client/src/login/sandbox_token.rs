@@ -82,6 +82,10 @@ impl TokenSource for CurrentToken {
     fn refused(&self) {
         self.refused.store(true, Ordering::Release);
     }
+
+    fn may_be_polled(&self) -> bool {
+        true
+    }
 }
 
 impl CurrentToken {

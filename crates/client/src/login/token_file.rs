@@ -56,6 +56,10 @@ impl TokenSource for TokenFile {
             .flatten();
         read.map_err(|error| format!("{}: {error}", evermint_files::shown(&self.0)).into())
     }
+
+    fn may_be_polled(&self) -> bool {
+        true
+    }
 }
 
 #[cfg(test)]

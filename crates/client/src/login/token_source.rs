@@ -20,6 +20,12 @@ pub trait TokenSource: Send + Sync + 'static {
     /// Called when an endpoint rejected the token: the next call should return a different one.
     fn refused(&self) {}
 
+    /// Whether the client may read the token and the metadata once per second, to notice a change.
+    /// It then opens a new stream before the old token expires. Otherwise, it does so afterwards.
+    fn may_be_polled(&self) -> bool {
+        false
+    }
+
     /// Further gRPC metadata of each call, with names in lower case.
     ///
     /// # Errors

@@ -162,21 +162,20 @@ async fn the_preferred_endpoint_is_gone_back_to_without_a_gap() {
     }
     until_value(&client, &mut changes, "two").await;
     // The preferred replica lags after its return, so the client waits until it has caught up.
-    let streams = |r: &Replica| r.asked().iter().filter(|a| a.stream).count();
-    let before = streams(&replicas[1]);
     replicas[1].restart();
     replicas[1]
         .until_asked(|all| all.iter().filter(|a| a.min_generation == 8).count() > 2)
         .await;
     assert_eq!(
-        (streams(&replicas[1]), client.metrics().failbacks.get()),
-        (before, 0)
+        (
+            replicas[1].streams().len(),
+            client.metrics().failbacks.get()
+        ),
+        (0, 0)
     );
     replicas[1].serve(bundle(8, "two"));
     until_counted(&client, |m| m.failbacks.get() == 1).await;
-    replicas[1]
-        .until_asked(|all| all.iter().filter(|a| a.stream).count() > before)
-        .await;
+    assert_eq!(replicas[1].streams().len(), 1);
     replicas[1].serve(bundle(9, "three"));
     until_value(&client, &mut changes, "three").await;
     assert_eq!(client.metrics().blackouts.get(), 0);

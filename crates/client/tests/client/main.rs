@@ -8,4 +8,5 @@ mod gateway;
 mod no_leader;
 mod own_token;
 mod placeholder;
+mod shared_agent;
 mod support;

@@ -28,7 +28,9 @@ pub struct Bounds {
     pub request_bytes: usize,
     /// How long a request may take to arrive.
     pub request_time: Duration,
-    /// Maximum number of calls on one connection that were cancelled before they were processed.
+    /// Maximum number of calls on one connection that were cancelled before they were processed. It
+    /// equals `streams`, because an agent cancels many calls at once after this replica was busy,
+    /// and the connection also carries its working streams.
     pub resets: usize,
     /// Maximum number of calls on one connection that violate the protocol.
     pub errors: usize,
@@ -84,7 +86,7 @@ impl Default for Bounds {
             header_bytes: 16 << 10,
             request_bytes: 4 << 20,
             request_time: Duration::from_secs(20),
-            resets: 20,
+            resets: 512,
             errors: 256,
             calls_per_second: 1_000,
             calls_burst: 2_000,

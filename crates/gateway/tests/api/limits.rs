@@ -170,6 +170,25 @@ async fn there_are_so_many_connections_in_all() {
 }
 
 #[tokio::test]
+async fn a_full_replica_admits_a_few_connections_from_its_own_machine() {
+    let harness = bounded(|b| b.connections = 64).await;
+    served(&harness.channel).await;
+    let mut held = Vec::new();
+    for last in 2..=64 {
+        let mut connection = from([127, 0, 1, last], &harness).await;
+        assert!(is_greeted(&mut connection).await);
+        held.push(connection);
+    }
+
+    // The harness has the first of the 16.
+    for number in 2..=17 {
+        let mut connection = from([127, 0, 0, 1], &harness).await;
+        assert_eq!(is_greeted(&mut connection).await, number <= 16, "{number}");
+        held.push(connection);
+    }
+}
+
+#[tokio::test]
 #[ignore = "depends on timing: a handshake has to finish within 300 ms"]
 async fn a_greeting_that_drips_or_stops_has_its_time() {
     let harness = bounded(|b| b.handshake_timeout = Duration::from_millis(300)).await;
@@ -288,6 +307,28 @@ async fn calls_that_are_taken_back_by_the_hundred_end_their_connection() {
     let calm = 11_u32.to_be_bytes();
     assert!(said.is_empty() || said.windows(4).any(|w| w == calm) || said.len() < 9);
     served(&harness.channel).await;
+}
+
+#[tokio::test]
+async fn the_timeouts_of_all_sandboxes_on_a_connection_do_not_end_it() {
+    let harness = bounded(|_| {}).await;
+    let mut connection = from([127, 0, 0, 2], &harness).await;
+    assert!(is_greeted(&mut connection).await);
+
+    // An agent has up to 128 sandboxes on one connection.
+    let mut frames = Vec::new();
+    for stream in (1..).step_by(2).take(128) {
+        frames.extend(frame(1, 4, stream, &header(READ)));
+        frames.extend(frame(3, 0, stream, &8_u32.to_be_bytes()));
+    }
+    frames.extend(frame(6, 0, 0, b"are-you?"));
+    connection.write_all(&frames).await.unwrap();
+
+    let mut said = Vec::new();
+    while !said.windows(8).any(|bytes| bytes == b"are-you?") {
+        let read = timeout(TIMEOUT, connection.read_buf(&mut said)).await;
+        assert_ne!(read.unwrap().unwrap(), 0, "the connection was closed");
+    }
 }
 
 #[tokio::test]

@@ -6,6 +6,7 @@
 //! `Monitor::run` collects. The others are computed when they are requested.
 
 mod certificates;
+mod connections;
 mod identities;
 mod incidents;
 mod memory;
@@ -58,6 +59,8 @@ pub(crate) struct Monitor {
     node: Node,
     settings: Settings,
     api: evermint_gateway::Metrics,
+    /// The limit of the API's connections.
+    connections_max: usize,
     export: Option<Exported>,
     samples: Mutex<Samples>,
     pub(crate) hosts: Arc<identities::Hosts>,
@@ -84,12 +87,14 @@ impl Monitor {
         node: Node,
         settings: Settings,
         api: evermint_gateway::Metrics,
+        connections_max: usize,
         export: Option<Exported>,
     ) -> Self {
         Self {
             node,
             settings,
             api,
+            connections_max,
             export,
             samples: Mutex::default(),
             hosts: Arc::default(),
@@ -176,6 +181,11 @@ impl Monitor {
         let mut checks = self.sampled();
         checks.extend(self.samples().certificates.peer_check.clone());
         checks.push(self.shared_settings.check());
+        checks.push(connections::check(
+            usize::try_from(self.api.open_connections.get()).unwrap_or_default(),
+            self.connections_max,
+            self.node.state().replicas.len(),
+        ));
         checks.push(self.hosts.check());
         checks.push(identities::waiting_key(&self.node.state()));
         checks.push(critical(

@@ -222,8 +222,17 @@ pub(crate) fn gateway(
 }
 
 fn bounds(settings: &Settings) -> Bounds {
+    let connections = connections_max(settings);
+    if connections < settings.limit_connections {
+        tracing::warn!(
+            files = evermint_runtime::open_files::raise_limit(),
+            connections,
+            "the limit of open files allows fewer connections than limit.connections"
+        );
+    }
+
     Bounds {
-        connections: connections_max(settings),
+        connections,
         connections_per_peer: (settings.limit_connections / 8).max(CONNECTIONS_PER_PEER_MIN),
         trusted_proxies: settings.api_trusted_proxies.clone(),
         calls_per_second: settings.limit_calls_per_second,
@@ -260,20 +269,12 @@ pub(crate) fn openid(settings: &Settings, web: &Arc<evermint_minter::WebClient>)
 
 /// The limit of client connections. They must leave file descriptors for the store, the peers and
 /// the issuers, or else a flood of clients would stop all mints.
-fn connections_max(settings: &Settings) -> usize {
+pub(super) fn connections_max(settings: &Settings) -> usize {
     const RESERVED_FILES_MAX: usize = 1_024;
     let files = usize::try_from(evermint_runtime::open_files::raise_limit()).unwrap_or(usize::MAX);
     let reserved = (files / 4).max(128).min(files / 2).min(RESERVED_FILES_MAX);
 
-    let connections = settings.limit_connections.min(files - reserved);
-    if connections < settings.limit_connections {
-        tracing::warn!(
-            files,
-            connections,
-            "the limit of open files allows fewer connections than limit.connections"
-        );
-    }
-    connections
+    settings.limit_connections.min(files - reserved)
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 """Requests to the cluster's JSON API, with failover between replicas."""
 
 import logging
+import random
 import time
 from dataclasses import dataclass
 from typing import Any
@@ -17,8 +18,9 @@ CONNECT_TIMEOUT = 2.0
 LATER_PROBE_TIMEOUT = 5.0
 # A write can wait for an election, and an environment for a user's first token.
 ATTEMPT_TIMEOUT = 20.0
-# Seconds between two rounds over all replicas.
+# Seconds between two rounds over all replicas. The pause doubles, so that an overloaded cluster gets fewer requests.
 ROUND_PAUSE = 0.25
+ROUND_PAUSE_MAX = 2.0
 
 
 @dataclass(frozen=True)
@@ -44,7 +46,7 @@ class Api:
         """
         deadline = time.monotonic() + self.timeout
         problems: dict[str, str] = {}
-        attempts = 0
+        attempts, pause = 0, ROUND_PAUSE
 
         while (left := deadline - time.monotonic()) > 0:
             index = self.replicas.preferred
@@ -59,7 +61,8 @@ class Api:
             self.replicas.avoid(index)
             attempts += 1
             if attempts % len(self.replicas.urls) == 0:
-                time.sleep(ROUND_PAUSE)
+                time.sleep(max(0.0, min(pause * random.uniform(0.75, 1), deadline - time.monotonic())))
+                pause = min(2 * pause, ROUND_PAUSE_MAX)
 
         causes = "; ".join(f"{url}: {problem}" for url, problem in problems.items())
         raise UnavailableError(f"no replica served {method} {path} in time ({causes})")

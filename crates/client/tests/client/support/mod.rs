@@ -4,8 +4,8 @@
 
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use evermint_client::{Builder, Changes, Client, Metrics, Snapshot, Timing};
@@ -65,6 +65,8 @@ pub enum Mood {
     Well,
     /// Accepts requests and never answers.
     Hung,
+    /// Open streams work, and new requests wait until the mood changes.
+    Overloaded,
     /// Like [`Mood::Hung`], but open streams break, as they do after an unanswered ping.
     Frozen,
     /// Like [`Mood::Well`], behind a proxy that ends streams after the first message.
@@ -102,6 +104,9 @@ struct State {
     no_leader: bool,
 }
 
+/// The agent's login in each stream, for as long as that is open.
+type OpenStreams = watch::Sender<Vec<Weak<String>>>;
+
 pub struct Replica {
     pub address: SocketAddr,
     clock: Arc<ManualClock>,
@@ -109,6 +114,7 @@ pub struct Replica {
     asked: watch::Sender<Vec<Asked>>,
     reported: watch::Sender<Vec<v1::ReportTokenRequest>>,
     renewed: watch::Sender<String>,
+    streams: OpenStreams,
     tls: Option<(Vec<u8>, Vec<u8>)>,
     runtime: Option<Runtime>,
 }
@@ -137,6 +143,7 @@ impl Replica {
             asked: watch::Sender::new(Vec::new()),
             reported: watch::Sender::new(Vec::new()),
             renewed: watch::Sender::new(String::new()),
+            streams: OpenStreams::default(),
             tls,
             runtime: None,
         };
@@ -157,6 +164,7 @@ impl Replica {
             asked: self.asked.clone(),
             reported: self.reported.clone(),
             renewed: self.renewed.clone(),
+            streams: self.streams.clone(),
         };
         let (address, tls) = (self.address, self.tls.clone());
         let (listening, bound) = std::sync::mpsc::channel();
@@ -219,6 +227,13 @@ impl Replica {
         self.asked.borrow().clone()
     }
 
+    /// The agent's login in each open stream.
+    pub fn streams(&self) -> Vec<String> {
+        let streams = self.streams.borrow();
+        let open = streams.iter().filter_map(Weak::upgrade);
+        open.map(|login| String::clone(&login)).collect()
+    }
+
     /// Waits until the replica has issued this sandbox token.
     pub async fn renewed(&self, authorization: &str) {
         let mut renewed = self.renewed.subscribe();
@@ -253,6 +268,7 @@ struct Service {
     asked: watch::Sender<Vec<Asked>>,
     reported: watch::Sender<Vec<v1::ReportTokenRequest>>,
     renewed: watch::Sender<String>,
+    streams: OpenStreams,
 }
 
 impl Service {
@@ -261,7 +277,12 @@ impl Service {
         let min_generation = asked.min_generation;
         let given = asked.authorization.clone();
         self.asked.send_modify(|all| all.push(asked));
-        let state = self.state.borrow().clone();
+        let mut states = self.state.clone();
+        let state = states.wait_for(|state| state.mood != Mood::Overloaded);
+        let state = state
+            .await
+            .map_err(|_| Status::unavailable("stopped"))?
+            .clone();
         match &state.mood {
             Mood::Hung | Mood::Frozen => futures::future::pending().await,
             Mood::Refuses(code, reason) => return Err(spoken(*code, reason)),
@@ -366,7 +387,13 @@ impl Bundles for Service {
         };
         let authorization = asked.authorization.clone();
         self.admit(asked).await?;
+
+        let login = metadata.get("evermint-agent-proof");
+        let login = Arc::new(login.map_or("", |v| v.to_str().unwrap()).to_owned());
+        self.streams
+            .send_modify(|all| all.push(Arc::downgrade(&login)));
         let mut watching = Watching {
+            login,
             authorization,
             service: self.clone(),
             state: self.state.clone(),
@@ -429,6 +456,7 @@ impl SandboxTokens for Service {
 }
 
 struct Watching {
+    login: Arc<String>,
     authorization: String,
     service: Service,
     state: watch::Receiver<State>,
