@@ -15,6 +15,7 @@ use std::io::{self, Read};
 use std::sync::Arc;
 
 use evermint_core::encoding::{decode, encode};
+use evermint_core::id::Position;
 use evermint_core::record::BadRecord;
 use evermint_core::secret::{DataKeyId, Sealed, Secret, WrappedKey};
 use evermint_core::state::State;
@@ -24,7 +25,7 @@ use evermint_seal::{Context, Keyring};
 use prost::Message as _;
 use wire::install_snapshot_request::Part;
 
-use crate::storage::snapshot::{Assembly, parts};
+use crate::storage::snapshot::{Assembly, Inspection, parts};
 
 const MAGIC: &[u8; 7] = b"EVMBACK";
 const VERSION: u8 = 1;
@@ -79,7 +80,26 @@ pub fn backup(
 }
 
 /// The state in a backup. Blocks.
-pub fn read_backup(mut file: impl Read, keyring: &Keyring) -> Result<State, BackupError> {
+pub fn read_backup(file: impl Read, keyring: &Keyring) -> Result<State, BackupError> {
+    let mut assembly = Assembly::default();
+    let trailer = read_chunks(file, keyring, |chunk| assembly.add(chunk))?;
+    Ok(Arc::unwrap_or_clone(assembly.finish(trailer)?.0))
+}
+
+/// Checks that [`read_backup`] would accept a backup, with the memory for one part of it. Returns
+/// the position of its state. Blocks.
+pub fn check_backup(file: impl Read, keyring: &Keyring) -> Result<Position, BackupError> {
+    let mut inspection = Inspection::default();
+    let trailer = read_chunks(file, keyring, |chunk| inspection.add(chunk))?;
+    Ok(inspection.finish(trailer)?)
+}
+
+/// Decrypts the chunks of a backup, and passes each to `found`. Returns the trailer.
+fn read_chunks(
+    mut file: impl Read,
+    keyring: &Keyring,
+    mut found: impl FnMut(wire::SnapshotChunk) -> Result<(), BadRecord>,
+) -> Result<wire::SnapshotTrailer, BackupError> {
     let damaged = |problem: &str| BackupError::Damaged(problem.to_owned());
     let mut head = [0; 8];
     file.read_exact(&mut head).map_err(ended)?;
@@ -97,7 +117,6 @@ pub fn read_backup(mut file: impl Read, keyring: &Keyring) -> Result<State, Back
     let ring = keyring.without_data_keys();
     ring.load([(DATA_KEY, &wrapped)])?;
 
-    let mut assembly = Assembly::default();
     for part in 0.. {
         let unreadable = || damaged(&format!("part {part} cannot be read"));
         let sealed: Sealed = decode(&frame(&mut file)?).map_err(|_| unreadable())?;
@@ -106,11 +125,8 @@ pub fn read_backup(mut file: impl Read, keyring: &Keyring) -> Result<State, Back
             .map_err(|_| unreadable())?;
         let message = wire::InstallSnapshotRequest::decode(clear.expose());
         match message.ok().and_then(|message| message.part) {
-            Some(Part::Chunk(chunk)) => assembly.add(chunk)?,
-            Some(Part::Trailer(trailer)) => {
-                let whole = assembly.finish(trailer)?;
-                return Ok(Arc::unwrap_or_clone(whole.0));
-            }
+            Some(Part::Chunk(chunk)) => found(chunk)?,
+            Some(Part::Trailer(trailer)) => return Ok(trailer),
             Some(Part::Header(_)) | None => return Err(unreadable()),
         }
     }
@@ -204,6 +220,8 @@ mod tests {
             let mut flipped = whole.clone();
             flipped[at] ^= 1;
             assert!(read_backup(&flipped[..], &keyring).is_err(), "byte {at}");
+            assert!(check_backup(&flipped[..], &keyring).is_err(), "byte {at}");
+            assert!(check_backup(&whole[..at], &keyring).is_err(), "cut at {at}");
             assert!(read_backup(&whole[..at], &keyring).is_err(), "cut at {at}");
         }
         let mut swapped = parts.clone();

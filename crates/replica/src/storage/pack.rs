@@ -109,20 +109,18 @@ impl Sequence {
     }
 }
 
-/// Adds one element of a [`Sequence`] to `state`. Returns the uncompressed size of its records.
-pub(crate) fn load(state: &mut State, key: &[u8], value: &[u8]) -> Result<usize, BadRecord> {
-    let mut bytes = 0;
-    let mut load_record = |key: &[u8], value: &[u8]| {
-        bytes += key.len() + value.len();
-        state.load(&Key::from_bytes(key)?, value)
-    };
-
+/// Calls `found` with each record in one element of a [`Sequence`].
+pub(crate) fn each_record(
+    key: &[u8],
+    value: &[u8],
+    mut found: impl FnMut(&Key, &[u8]) -> Result<(), BadRecord>,
+) -> Result<(), BadRecord> {
+    let mut decoded = |key: &[u8], value: &[u8]| found(&Key::from_bytes(key)?, value);
     if key == PACK_KEY {
-        unpack(value, load_record)?;
+        unpack(value, decoded)
     } else {
-        load_record(key, value)?;
+        decoded(key, value)
     }
-    Ok(bytes)
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use evermint_core::id::ProviderId;
+use evermint_core::id::{Position, ProviderId};
 use evermint_core::record::{BadRecord, Key};
 use evermint_core::state::{State, StateHasher};
 use evermint_proto::replica::v1 as wire;
@@ -15,9 +15,6 @@ use crate::storage::pack::{self, Record, Sequence};
 
 /// Maximum size of the records in one chunk in bytes, unless it has only one record.
 pub(crate) const CHUNK_BYTES: usize = 1024 * 1024;
-
-/// Maximum size of all records in a snapshot, in bytes and without compression.
-pub(crate) const SNAPSHOT_BYTES_MAX: usize = 4 * 1024 * 1024 * 1024;
 
 /// The content of a snapshot.
 #[derive(Clone, Debug, Default)]
@@ -111,21 +108,33 @@ impl<K: Iterator<Item = Key>> Iterator for Parts<K> {
 }
 
 /// Assembles a snapshot from its chunks.
+///
+/// The size is not limited: a limit here would refuse a state that the cluster already has. Only
+/// members and holders of the KEK can supply chunks.
 #[derive(Default)]
 pub(crate) struct Assembly {
     state: State,
+    /// The state that the snapshot will replace. The two share the records that are equal.
+    previous: Arc<State>,
     records: u64,
-    bytes: usize,
 }
 
 impl Assembly {
+    /// Starts a snapshot that needs memory only for its indexes, and for what differs from
+    /// `previous`.
+    pub(crate) fn replacing(previous: Arc<State>) -> Self {
+        Self {
+            previous,
+            ..Self::default()
+        }
+    }
+
     /// Adds the next chunk.
     pub(crate) fn add(&mut self, chunk: wire::SnapshotChunk) -> Result<(), BadRecord> {
         for record in chunk.records {
-            self.bytes += pack::load(&mut self.state, &record.key, &record.value)?;
-            if self.bytes > SNAPSHOT_BYTES_MAX {
-                return Err(damaged("the snapshot is too long"));
-            }
+            pack::each_record(&record.key, &record.value, |key, value| {
+                self.state.load_sharing(key, value, &self.previous)
+            })?;
             self.records += 1;
         }
         Ok(())
@@ -133,15 +142,55 @@ impl Assembly {
 
     /// Checks the trailer, and returns the snapshot.
     pub(crate) fn finish(self, trailer: wire::SnapshotTrailer) -> Result<SnapshotData, BadRecord> {
-        if self.records != trailer.records {
-            return Err(damaged("the snapshot is incomplete"));
-        }
-        let state = self.state;
-        if state.hash() != trailer.state_hash {
-            return Err(damaged("the snapshot's hash does not match"));
-        }
-        Ok(SnapshotData(Arc::new(state)))
+        check_trailer(trailer, self.records, self.state.hash())?;
+        Ok(SnapshotData(Arc::new(self.state)))
     }
+}
+
+/// Makes the checks of an [`Assembly`], without keeping the records.
+#[derive(Default)]
+pub(crate) struct Inspection {
+    hasher: StateHasher,
+    records: u64,
+    position: Position,
+}
+
+impl Inspection {
+    /// Checks the next chunk.
+    pub(crate) fn add(&mut self, chunk: wire::SnapshotChunk) -> Result<(), BadRecord> {
+        for record in chunk.records {
+            let mut scratch = State::default();
+            pack::each_record(&record.key, &record.value, |key, value| {
+                // An assembly hashes what it has decoded, so a field that gets lost is noticed.
+                scratch.load(key, value)?;
+                let decoded = scratch.record(key).unwrap_or_default();
+                self.hasher.add(&key.to_bytes(), &decoded);
+
+                if *key == Key::Meta {
+                    self.position = scratch.meta.position;
+                }
+                Ok(())
+            })?;
+            self.records += 1;
+        }
+        Ok(())
+    }
+
+    /// Checks the trailer, and returns the position of the snapshot's state.
+    pub(crate) fn finish(self, trailer: wire::SnapshotTrailer) -> Result<Position, BadRecord> {
+        check_trailer(trailer, self.records, self.hasher.finish())?;
+        Ok(self.position)
+    }
+}
+
+fn check_trailer(trailer: wire::SnapshotTrailer, records: u64, hash: u64) -> Result<(), BadRecord> {
+    if records != trailer.records {
+        return Err(damaged("the snapshot is incomplete"));
+    }
+    if hash != trailer.state_hash {
+        return Err(damaged("the snapshot's hash does not match"));
+    }
+    Ok(())
 }
 
 fn damaged(problem: &str) -> BadRecord {
@@ -192,6 +241,54 @@ mod tests {
         }
         assert!(chunks > 1);
         assert_eq!(*whole.unwrap().0, *state);
+    }
+
+    #[test]
+    fn records_of_more_than_4_gib_are_accepted() {
+        const RECORD_BYTES: usize = 32 << 20;
+        let replica = Replica {
+            peer_address: "p".repeat(RECORD_BYTES),
+            ..Replica::clone(&state(1).replicas[&ReplicaId(1)])
+        };
+        let record = wire::Record {
+            key: Key::Replica(replica.id).to_bytes().into(),
+            value: evermint_core::encoding::encode(&replica).into(),
+        };
+
+        // Each copy replaces the previous one, so the test needs little memory.
+        let mut assembly = Assembly::default();
+        for _ in 0..=(4 << 30) / RECORD_BYTES {
+            let records = vec![record.clone()];
+            assembly.add(wire::SnapshotChunk { records }).unwrap();
+        }
+    }
+
+    #[test]
+    fn an_inspection_refuses_what_an_assembly_refuses() {
+        let [Part::Chunk(whole), Part::Trailer(trailer)] = &Vec::from_iter(parts(state(3)))[..]
+        else {
+            panic!("a small state has one chunk");
+        };
+        let edits: [fn(&mut Vec<wire::Record>); 4] = [
+            |_| {},
+            |records| drop(records.pop()),
+            |records| records[1].value = records[2].value.clone(),
+            |records| records[1].value = records[0].value.clone(),
+        ];
+
+        for (number, edit) in edits.into_iter().enumerate() {
+            let mut chunk = whole.clone();
+            edit(&mut chunk.records);
+
+            let (mut assembly, mut inspection) = (Assembly::default(), Inspection::default());
+            let assembled = assembly.add(chunk.clone());
+            let assembled = assembled.and_then(|()| assembly.finish(*trailer));
+            let inspected = inspection.add(chunk);
+            let inspected = inspected.and_then(|()| inspection.finish(*trailer));
+
+            assert_eq!(inspected.is_ok(), number == 0);
+            assert_eq!(inspected.err(), assembled.err());
+        }
     }
 
     #[test]

@@ -231,8 +231,10 @@ fn write_verified(path: &Path, state: &Arc<State>, keyring: &Keyring) -> Result<
         file.write_all(&piece?)?;
     }
     file.sync_all()?;
+
+    let written = BufReader::new(File::open(path)?);
     ensure!(
-        read(path, keyring)?.meta.position == state.meta.position,
+        evermint_replica::check_backup(written, keyring)? == state.meta.position,
         "the file differs from the written backup"
     );
     Ok(())

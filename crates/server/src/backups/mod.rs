@@ -4,6 +4,7 @@
 //! this cluster started empty by accident.
 
 mod directory;
+mod slots;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -98,10 +99,11 @@ impl BackupSchedule {
     /// Writes a backup whenever one is due, until `stop`.
     pub(crate) async fn run(self, stop: CancellationToken) {
         let mut wait = Duration::ZERO;
+        let mut delay = slots::start_delay(self.node.identity().0, self.every, &self.node.state());
         loop {
             let next = async {
                 tokio::time::sleep(wait).await;
-                self.step().await
+                self.step(std::mem::take(&mut delay)).await
             };
             let Some(step) = stop.run_until_cancelled(next).await else {
                 return;
@@ -119,16 +121,21 @@ impl BackupSchedule {
         }
     }
 
-    /// Writes a backup if one is due. Returns the time until the next one.
-    async fn step(&self) -> Result<Duration> {
+    /// Writes a backup if one is due, unless there is a `delay` first. Returns the time until the
+    /// next step.
+    async fn step(&self, delay: Duration) -> Result<Duration> {
         let now = self.node.wall();
         let (directory, state) = (Arc::clone(&self.directory), self.node.state());
         let own = tokio::task::spawn_blocking(move || directory.own(&state, now)).await?;
         let newest = own.map(|all| all.last().map(|backup| backup.date));
         let newest = match newest {
-            Ok(Some(newest)) if now.since(newest) < self.every => {
+            Ok(Some(newest)) if now < self.next_after(newest) => {
                 self.report(Some(newest), String::new());
-                return Ok(self.every - now.since(newest));
+                return Ok(self.next_after(newest).since(now).min(self.every));
+            }
+            Ok(newest) if !delay.is_zero() => {
+                self.report(newest, String::new());
+                return Ok(delay);
             }
             newest => newest.unwrap_or_default(),
         };
@@ -136,13 +143,18 @@ impl BackupSchedule {
         match self.write(now).await {
             Ok(()) => {
                 self.report(Some(now), String::new());
-                Ok(self.every)
+                let finished = self.node.wall();
+                Ok(self.next_after(finished).since(finished))
             }
             Err(error) => {
                 self.report(newest, format!("{error:#}"));
                 Err(error)
             }
         }
+    }
+
+    fn next_after(&self, previous: CalendarMs) -> CalendarMs {
+        slots::next(self.node.identity().0, self.every, previous)
     }
 
     async fn write(&self, now: CalendarMs) -> Result<()> {

@@ -1,4 +1,5 @@
-//! Compares the memory of this process with the limit at which the kernel would end it.
+//! Compares the memory of this process with the limit at which the kernel would end it, or slow it
+//! down so much that it drops out of the cluster.
 //!
 //! That limit is the smallest of the machine's memory and the limits of the process's control groups,
 //! which containers and systemd set. Other systems than Linux lack these files, and get no finding.
@@ -10,8 +11,8 @@ use evermint_proto::v1::ClusterCheck;
 
 use super::warning;
 
-/// The share of the limit above which the check warns. An erasure, a key rotation or a snapshot for
-/// another replica needs memory on top, and all replicas would run out of it together.
+/// The share of the limit above which the check warns. An erasure, a key rotation or a snapshot
+/// needs memory on top, and all replicas would run out of it together.
 const WARNING_PERCENT: u64 = 70;
 
 /// The resident size of this process and its limit, in bytes.
@@ -69,18 +70,20 @@ fn cgroup_limit(root: &Path) -> Option<u64> {
         else {
             continue;
         };
-        let (mount, file) = if controllers.is_empty() {
-            ("sys/fs/cgroup", "memory.max")
+        let (mount, files): (_, &[_]) = if controllers.is_empty() {
+            ("sys/fs/cgroup", &["memory.max", "memory.high"])
         } else if controllers.split(',').any(|name| name == "memory") {
-            ("sys/fs/cgroup/memory", "memory.limit_in_bytes")
+            ("sys/fs/cgroup/memory", &["memory.limit_in_bytes"])
         } else {
             continue;
         };
 
         for ancestor in Path::new(group.trim_start_matches('/')).ancestors() {
-            // Without a limit, the file contains `max`.
-            let text = fs::read_to_string(root.join(mount).join(ancestor).join(file));
-            limits.extend(text.ok().and_then(|text| text.trim().parse::<u64>().ok()));
+            for file in files {
+                // Without a limit, the file contains `max`.
+                let text = fs::read_to_string(root.join(mount).join(ancestor).join(file));
+                limits.extend(text.ok().and_then(|text| text.trim().parse::<u64>().ok()));
+            }
         }
     }
     limits.into_iter().min()
@@ -119,6 +122,13 @@ mod tests {
             ("sys/fs/cgroup/memory.max", GIB),
         ];
         assert_eq!(finding(&container), WARNING);
+
+        let throttled = [
+            ("proc/self/cgroup", "0::/\n"),
+            ("sys/fs/cgroup/memory.max", "max\n"),
+            ("sys/fs/cgroup/memory.high", GIB),
+        ];
+        assert_eq!(finding(&throttled), WARNING);
 
         let slice = [
             ("proc/self/cgroup", "0::/system.slice/evermint.service\n"),

@@ -147,7 +147,8 @@ impl Replica for ServerState {
             last_membership: members.into(),
         };
 
-        let data = receive(messages, local.timing.snapshot).await?;
+        let assembly = Assembly::replacing(local.views.state());
+        let data = receive(assembly, messages, local.timing.snapshot).await?;
         check_history(
             local,
             header.vote,
@@ -495,11 +496,11 @@ fn lacks_data() -> Status {
 /// Assembles a snapshot from the chunks that follow its header. Each may take `chunk_timeout`, so a
 /// slow link does not limit the size of the state.
 async fn receive(
+    mut assembly: Assembly,
     mut messages: Streaming<wire::InstallSnapshotRequest>,
     chunk_timeout: std::time::Duration,
 ) -> Result<SnapshotData, Status> {
     let bad = |e: evermint_core::record::BadRecord| Status::data_loss(e.to_string());
-    let mut assembly = Assembly::default();
     loop {
         let message = tokio::time::timeout(chunk_timeout, messages.message()).await;
         let message =

@@ -82,7 +82,9 @@ impl Checkpoint {
     /// Reads the state. Without a checkpoint file, that is the empty state. Blocks.
     pub(crate) fn read(&self) -> Result<(SnapshotMeta, State), StoreError> {
         let mut state = State::default();
-        let meta = self.each_record(|key, value| pack::load(&mut state, key, value).map(drop))?;
+        let meta = self.each_record(|key, value| {
+            pack::each_record(key, value, |key, value| state.load(key, value))
+        })?;
         Ok((meta, state))
     }
 

@@ -235,3 +235,31 @@ fn a_snapshot_has_packs_only_from_level_11_on_and_begins_with_the_level() {
         assert!(assembly.finish(*trailer).unwrap().0 == state);
     }
 }
+
+#[test]
+fn a_snapshot_shares_the_unchanged_records_of_the_state_that_it_replaces() {
+    let previous = Arc::new(state_with_users(LEVEL_11));
+    let mut newer = State::clone(&previous);
+    let changed = connection(7);
+    let mut credential = Arc::clone(&newer.credentials[&changed]);
+    Arc::make_mut(&mut credential).generation = Generation(9);
+    newer.set_credential(&changed, Some(credential));
+    newer.set_credential(&connection(8), None);
+
+    let parts: Vec<_> = parts(Arc::new(newer.clone())).collect();
+    let [Part::Chunk(chunk), Part::Trailer(trailer)] = &parts[..] else {
+        panic!("{} parts", parts.len());
+    };
+    let mut assembly = Assembly::replacing(Arc::clone(&previous));
+    assembly.add(chunk.clone()).unwrap();
+    let received = assembly.finish(*trailer).unwrap().0;
+
+    assert!(*received == State::from_records(newer.records()).unwrap());
+    for (id, credential) in &received.credentials {
+        let is_shared = Arc::ptr_eq(credential, &previous.credentials[id]);
+        assert_eq!(is_shared, *id != changed);
+    }
+    for (id, provider) in &received.providers {
+        assert!(Arc::ptr_eq(provider, &previous.providers[id]));
+    }
+}
