@@ -171,6 +171,26 @@ pub(crate) fn request_aborted() -> Error {
     new(Reason::Cancelled, "the request was aborted")
 }
 
+/// Shortens the list in [`Refusal::InUse`], which can name thousands of sandboxes.
+fn first_users(list: &str) -> String {
+    const NAMED_MAX: usize = 5;
+
+    // The list has sandboxes first, so the other kinds of object stay visible too.
+    let (sandboxes, others): (Vec<_>, Vec<_>) = list
+        .split(", ")
+        .partition(|user| user.starts_with("sandbox "));
+    let named = sandboxes
+        .iter()
+        .take(NAMED_MAX)
+        .chain(others.iter().take(NAMED_MAX));
+    let named = Vec::from_iter(named.copied());
+
+    match sandboxes.len() + others.len() - named.len() {
+        0 => list.to_owned(),
+        more => format!("{}, and {more} more", named.join(", ")),
+    }
+}
+
 impl From<Refusal> for Error {
     fn from(refusal: Refusal) -> Self {
         let reason = match refusal {
@@ -182,7 +202,10 @@ impl From<Refusal> for Error {
             Refusal::VersionMismatch { .. } => Reason::VersionMismatch,
             Refusal::BadSetting(_) => Reason::BadSetting,
             Refusal::TooMany { .. } => Reason::TooMany,
-            Refusal::InUse { .. } => Reason::InUse,
+            Refusal::InUse { kind, by } => {
+                let by = first_users(&by);
+                return new(Reason::InUse, Refusal::InUse { kind, by }.to_string());
+            }
             Refusal::RefreshManaged(_) => Reason::RefreshManaged,
             Refusal::Pushed => Reason::Pushed,
             Refusal::NoRefresh => Reason::NoRefresh,

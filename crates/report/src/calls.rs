@@ -3,7 +3,7 @@
 
 use evermint_proto::v1;
 
-use crate::page::{Cell, Page, Row, Tone};
+use crate::page::{Cell, Page, Row, Tone, absolute};
 
 /// The row for one call.
 pub fn row(call: &v1::Call, page: &Page) -> Row {
@@ -100,7 +100,14 @@ pub fn notes(answer: &v1::ListCallsResponse) -> Vec<String> {
         .then(|| "this sandbox has expired or was deleted".to_owned());
     let silent = (answer.silent_replicas.iter())
         .map(|id| format!("replica {id} did not answer; calls recorded only there are missing"));
-    deleted.into_iter().chain(silent).collect()
+    let dropped = answer.known_since_ms.map(|since| {
+        format!(
+            "the record is complete only since {}; earlier calls may have been dropped by a restart \
+             or to free memory (the agent's --call-log keeps all)",
+            absolute(since)
+        )
+    });
+    deleted.into_iter().chain(dropped).chain(silent).collect()
 }
 
 /// Words a recorded rule, such as `attachment: allow GET /**`, as the reason for a refusal.

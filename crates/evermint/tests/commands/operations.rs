@@ -208,6 +208,26 @@ fn commands_on_a_replicas_files_take_the_flags_and_variables_of_serve() {
 }
 
 #[test]
+fn after_a_restart_the_record_of_calls_says_when_it_begins() {
+    let host = Host::new();
+    host.run("evermint cluster init --data-dir data --kek-out kek");
+    let first = host.serve("--data-dir data");
+    host.wait_for("evermint sandbox create old");
+    assert!(!host.run("evermint sandbox calls old").contains("since"));
+    drop(first);
+
+    let _second = host.serve("--data-dir data");
+    host.wait_for("evermint sandbox create new");
+
+    let told = host.run("evermint sandbox calls old");
+    assert!(
+        told.contains("the record is complete only since 2"),
+        "{told}"
+    );
+    assert!(!host.run("evermint sandbox calls new").contains("since"));
+}
+
+#[test]
 fn a_cluster_that_starts_empty_keeps_and_reports_the_backups_of_the_lost_one() {
     let host = Host::new();
     let schedule = "--backup-directory backups --backup-every 1s --backup-keep 1";

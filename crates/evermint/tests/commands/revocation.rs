@@ -68,6 +68,32 @@ async fn a_grant_is_revoked_with_its_refresh_or_its_provider() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_refusal_for_a_provider_in_use_names_a_command_that_revokes_its_grant() {
+    let env = TestEnv::start().await;
+    env.user("ann", "revoke");
+    for number in 0..7 {
+        env.run_ok(&[
+            "sandbox",
+            "create",
+            &format!("task-{number}"),
+            "--provider=ann",
+        ]);
+    }
+
+    let refused = env
+        .run(&["provider", "delete", "ann", "--revoke"])
+        .fails_with(1, ", and 2 more; nothing was revoked");
+    assert!(env.is_alive("ann"));
+
+    let suggested = refused.err.split('`').nth(1).unwrap();
+    let mut arguments = Vec::from_iter(suggested.split(' ').skip(1));
+    arguments.push("--wait");
+    env.run_ok(&arguments);
+    assert!(!env.is_alive("ann"));
+    env.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_issuer_that_was_not_told_is_said_and_the_material_is_gone() {
     let env = TestEnv::start().await;
     env.user("ann", "nowhere");

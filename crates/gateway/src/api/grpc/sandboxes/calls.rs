@@ -70,6 +70,7 @@ impl Calls for Services {
         Ok(Response::new(v1::ListCallsResponse {
             calls: found.history.calls(limit),
             totals: found.history.totals(),
+            known_since_ms: found.known_since.map(|date| date.0),
             deleted: found.is_deleted,
             silent_replicas: found.silent.iter().map(|replica| replica.0).collect(),
         }))

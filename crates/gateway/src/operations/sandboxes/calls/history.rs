@@ -36,6 +36,10 @@ pub(crate) struct CallHistory {
     /// history after the sandbox was deleted.
     #[prost(string, tag = "6")]
     pub(super) backend: String,
+    /// In the response to another replica, the date from which no call was dropped here. Replicas
+    /// before 0.1.11 send 0.
+    #[prost(uint64, tag = "7")]
+    pub(super) known_since: u64,
 }
 
 impl CallHistory {
@@ -47,6 +51,7 @@ impl CallHistory {
             created_at: sandbox.created_at.0,
             agents,
             backend: sandbox.backend.map(|id| id.to_string()).unwrap_or_default(),
+            known_since: 0,
         }
     }
 

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use evermint_core::id::{Name, ReplicaId, Workspace};
+use evermint_core::time::CalendarMs;
 use evermint_proto::reason::Reason;
 use evermint_proto::v1;
 use evermint_seal::report_key;
@@ -40,6 +41,8 @@ const STALENESS_MAX: Duration = Duration::from_secs(10);
 pub(crate) struct FoundCalls {
     pub(crate) history: CallHistory,
     pub(crate) is_deleted: bool,
+    /// Earlier calls may be missing. `None` if the record covers the sandbox's lifetime.
+    pub(crate) known_since: Option<CalendarMs>,
     /// Replicas that did not answer.
     pub(crate) silent: Vec<ReplicaId>,
 }
@@ -84,6 +87,7 @@ impl Operations {
                         created_at: sandbox.created_at,
                         agents: Vec::from_iter(given.report),
                         backend: sandbox.backend.to_owned(),
+                        known_since: 0,
                     }))
                 }
                 _ => refused.push(index),
@@ -104,7 +108,8 @@ impl Operations {
     /// Stores a report. Returns the task that passes it on to the other replicas, unless too many
     /// of them are running.
     fn record_calls(&self, mut history: CallHistory) -> Option<JoinHandle<()>> {
-        let latest = self.replica.view.wall().0 + AHEAD_MAX_MS;
+        let now = self.replica.view.wall();
+        let latest = now.0 + AHEAD_MAX_MS;
         for reported in history
             .agents
             .iter_mut()
@@ -115,7 +120,7 @@ impl Operations {
         }
 
         let message = history.encode_to_vec();
-        lock(&self.calls.store).add(history);
+        lock(&self.calls.store).add(history, now);
 
         let permit = Arc::clone(&self.calls.sharing).try_acquire_owned().ok()?;
         let control = Arc::clone(&self.ports.control);
@@ -139,7 +144,7 @@ impl Operations {
             ..CallHistory::default()
         };
         let answers = self.ports.control.share(wanted.encode_to_vec()).await;
-        let mut parts = Vec::from_iter(lock(&self.calls.store).get(&wanted).cloned());
+        let mut parts = vec![lock(&self.calls.store).get(&wanted)];
         let mut silent = Vec::new();
         for (replica, answer) in answers {
             match answer.and_then(|answer| CallHistory::decode(&*answer).ok()) {
@@ -147,6 +152,10 @@ impl Operations {
                 None => silent.push(replica),
             }
         }
+
+        // Each replica gets all reports, so the one that remembers most counts.
+        let dates = parts.iter().map(|part| part.known_since);
+        let known_since = dates.filter(|date| *date > 0).min().unwrap_or_default();
 
         if self.state().sandbox_named(workspace, name).is_none() {
             // Another replica may have created it a moment ago.
@@ -167,9 +176,11 @@ impl Operations {
         call.caller.check(&*self.replica.view)?;
         if history.id.is_empty() {
             // A sandbox of `agent run` is deleted with its program, and leaves only its calls.
+            let seconds = i64::try_from(known_since / 1_000).unwrap_or_default();
+            let since = jiff::Timestamp::from_second(seconds).unwrap_or_default();
             let text = format!(
-                "no call was recorded for sandbox {name}: it was deleted before any call reached \
-                 its agent, or it has never existed"
+                "sandbox {name} does not exist, and has no recorded calls since {since}; any \
+                 earlier calls were dropped by a restart or to free memory"
             );
             return Err(error::new(Reason::NotFound, text));
         }
@@ -180,6 +191,7 @@ impl Operations {
         }
 
         Ok(FoundCalls {
+            known_since: (known_since > history.created_at).then_some(CalendarMs(known_since)),
             history,
             is_deleted: sandbox.is_none(),
             silent,

@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use evermint_core::port::StateView;
 use prost::Message as _;
 use tokio::sync::Semaphore;
 
@@ -21,19 +22,19 @@ pub(crate) struct CallRecords {
 
 impl CallRecords {
     /// Creates an empty store, and registers the handler for the messages of other replicas.
-    pub(crate) fn new(control: &dyn ClusterControl) -> Self {
-        let store: Arc<Mutex<CallStore>> = Arc::default();
+    pub(crate) fn new(control: &dyn ClusterControl, view: &Arc<dyn StateView>) -> Self {
+        let store = Arc::new(Mutex::new(CallStore::new(view.wall())));
         let shared = Arc::clone(&store);
+        // The replica keeps the handler, which therefore must not keep the replica.
+        let view = Arc::downgrade(view);
         control.answer_shares(Box::new(move |message| {
             match CallHistory::decode(message) {
                 // A message without an id is a query. Any other is a report to store.
-                Ok(wanted) if wanted.id.is_empty() => {
-                    let store = lock(&shared);
-                    let known = store.get(&wanted);
-                    known.map(CallHistory::encode_to_vec).unwrap_or_default()
-                }
+                Ok(wanted) if wanted.id.is_empty() => lock(&shared).get(&wanted).encode_to_vec(),
                 Ok(report) => {
-                    lock(&shared).add(report);
+                    if let Some(view) = view.upgrade() {
+                        lock(&shared).add(report, view.wall());
+                    }
                     Vec::new()
                 }
                 Err(_) => Vec::new(),
