@@ -1,6 +1,6 @@
 # A shared agent, and a task whose only way out is that agent. docs/guides/containers.md creates the files:
 #
-#   AGENT_USER=$(id -u) AGENT_CLIENT_ID=… EVERMINT_GATEWAY=https://… docker compose run task
+#   AGENT_USER=$(id -u) AGENT_CLIENT_ID=… EVERMINT_GATEWAY=https://a:7443,https://b:7443,https://c:7443 docker compose run task
 
 services:
   agent:

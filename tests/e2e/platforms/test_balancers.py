@@ -1,4 +1,4 @@
-"""The load balancers of docs/guides/run-a-cluster.md. Only `a` runs, so they also have to skip two replicas."""
+"""The configurations of docs/guides/load-balancers.md. Only `a` runs, so they also have to skip two replicas."""
 
 import json
 import socket
@@ -7,13 +7,13 @@ import ssl
 import pytest
 from support import blocks, wait_for
 
-PAGE = "run-a-cluster.md"
+PAGE = "load-balancers.md"
 
 
 @pytest.mark.parametrize("balancer", ["haproxy", "nginx"])
 def test_clients_keep_their_addresses_behind_a_balancer(shell, balancer):
     # Connections on loopback come from 127.0.0.1, unless they choose another address.
-    settings = blocks(PAGE, "toml", "Load balancers")[balancer == "nginx"].replace("10.0.0.9", "127.0.0.1")
+    settings = blocks(PAGE, "toml")[balancer == "nginx"].replace("10.0.0.9", "127.0.0.1")
     (shell.directory / "evermint.toml").write_text(settings.replace("0.0.0.0", "127.0.9.1"))
     config = blocks(PAGE, balancer)[0]
     for n, host in enumerate("abc", 1):

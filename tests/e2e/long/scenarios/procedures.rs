@@ -111,7 +111,7 @@ fn a_scheduled_backup_is_tested_while_the_cluster_runs() {
 #[test]
 fn three_hosts_become_a_cluster() {
     let serve = blocks(TRANSPORT, "Start replicas without systemd", "sh")[0];
-    let join = blocks(TRANSPORT, "Start three replicas", "sh")[1];
+    let join = blocks(TRANSPORT, "Install hosts by hand", "sh")[1];
     // "Only the names in the two `advertise` options differ."
     let serve = serve.replace("-advertise https://a:", "-advertise https://$HOST:");
     let serve = serve.replace("-advertise a:", "-advertise $HOST:");
