@@ -13,6 +13,8 @@ from volumes import Volumes
 
 POLL_SECONDS = 0.2
 REFRESH_VOLUMES_SECONDS = 3
+# A step that is running would restart a killed container.
+STEP_SECONDS_MAX = 2
 # Each pod gets a new address, as in a real cluster.
 ADDRESSES = (f"10.244.0.{n}" for n in itertools.count(10))
 
@@ -54,11 +56,13 @@ class Pod(threading.Thread):
         self.init_containers = [Container(self, spec) for spec in self.spec.get("initContainers", [])]
         self.containers = [Container(self, spec) for spec in self.spec["containers"]]
         self.network, self.reported, self.next_refresh = None, None, 0
+        self.has_power = True
 
     def run(self):
         while not self.is_deleted.wait(POLL_SECONDS):
             try:
-                self.step()
+                if self.has_power:
+                    self.step()
             except ApiError as error:
                 # For example, a Secret is missing. A kubelet tries again too.
                 (self.files / "problem").write_text(str(error))
@@ -80,6 +84,14 @@ class Pod(threading.Thread):
         if time.monotonic() >= self.next_refresh:
             self.next_refresh = time.monotonic() + REFRESH_VOLUMES_SECONDS
             self.volumes.refresh()
+
+    def switch_off(self):
+        """As when the node loses power: no connection is closed, and the pod's status stays as it is."""
+        self.has_power = False
+        subprocess.run([*self.network.enter, "ip", "link", "set", "eth0", "down"], check=True)
+        time.sleep(STEP_SECONDS_MAX)
+        for container in self.containers:
+            container.send(signal.SIGKILL)
 
     def report(self, phase):
         is_ready = all(container.is_ready() for container in self.containers)

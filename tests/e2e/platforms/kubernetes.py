@@ -16,7 +16,8 @@ from support import HERE, wait_for
 ISSUER = "https://kubernetes.default.svc.cluster.local"
 
 CONTROLLERS = (
-    "statefulset,serviceaccount,root-ca-cert-publisher,endpointslice,garbagecollector,pvc-protection,disruption"
+    "statefulset,deployment,replicaset,serviceaccount,root-ca-cert-publisher,endpointslice,garbagecollector,"
+    "pvc-protection,disruption"
 )
 
 

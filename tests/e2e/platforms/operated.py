@@ -6,6 +6,7 @@ import json
 import shlex
 import signal
 import threading
+import time
 from collections import Counter
 
 from mock_http import MockHandler, MockServer
@@ -34,6 +35,8 @@ class Issuer:
 
     def __init__(self, lifetime=3600, host="127.0.0.1", certificate=None):
         self.mints, self.reused, self.port = Counter(), [], next(PORTS)
+        # The monotonic time at which each access token expires.
+        self.expiries = {}
         self.answers = threading.Event()
         self.answers.set()
         issuer = self
@@ -44,6 +47,7 @@ class Issuer:
                 if int(serial) == issuer.mints[grant]:
                     issuer.mints[grant] += 1
                     token = f"{grant}.{issuer.mints[grant]}"
+                    issuer.expiries[f"at-{token}"] = time.monotonic() + lifetime
                     status, body = 200, {"access_token": f"at-{token}", "refresh_token": token, "expires_in": lifetime}
                 else:
                     issuer.reused.append(grant)

@@ -28,7 +28,7 @@ done"""
 
 def start(shell: Shell) -> None:
     """Builds the image `evermint`, and serves Docker's API for Compose."""
-    assert (HERE / "images/debian.tar").exists(), f"run {HERE}/install-containers"
+    assert (HERE / "images/bookworm.tar").exists(), f"run {HERE}/install-containers"
     directory = shell.directory
     (directory / "containers.conf").write_text(SETTINGS)
     (directory / "storage.conf").write_text(
@@ -45,8 +45,8 @@ def start(shell: Shell) -> None:
     # In a container, such as that of CI, the directory is on an overlay, which cannot hold podman's overlays.
     shell.run("mkdir store; mount -t tmpfs tmpfs store")
 
-    shell.run(f"""mount -t tmpfs tmpfs /run; mkdir /run/networks; ip address add {HOST}/32 dev lo
-        podman import {HERE}/images/debian.tar docker.io/library/debian:bookworm-slim
+    shell.run(f"""mount -t tmpfs tmpfs /run; mkdir /run/networks; ip address replace {HOST}/32 dev lo
+        podman import {HERE}/images/bookworm.tar docker.io/library/debian:bookworm-slim
         podman tag debian:bookworm-slim docker.io/curlimages/curl
         mkdir -p archive/bin archive/licenses; strip -o archive/bin/evermint {EVERMINT}
         podman build --format docker --pull=never --network none --file {ROOT}/deploy/Dockerfile \

@@ -8,10 +8,12 @@ import base64
 import http.client
 import json
 import re
+import shlex
 import ssl
 import threading
 
 import pytest
+import workload
 from api_server import NODE
 from operated import Issuer
 from support import blocks, wait_for
@@ -22,6 +24,7 @@ SECRETS, INSTALL, STATUS = blocks(PAGE, section="Install the chart")
 (RCLONE_CONF,) = blocks(PAGE, "ini", "Copy backups to object storage")
 START_UPLOADS, LIST_BUCKET = blocks(PAGE, section="Copy backups to object storage")
 GROW, *SHRINK = blocks(PAGE, section="Change the number of replicas")
+(REPLACE_NODE,) = blocks(PAGE, section="Replace a lost node")
 FROM_VOLUME, FROM_BUCKET, FROM_FILE, RESTORE = blocks(PAGE, section="Restore a backup")
 CHOOSE_SURVIVOR, RECOVER = blocks(PAGE, section="Recover after the majority is lost")
 CHECK, DELETE_VOLUMES, RETURN, DELETE_OLD_DATA = blocks(PAGE, section="Finish a recovery")
@@ -75,6 +78,7 @@ class Release:
         for grant in GRANTS:
             self.evermint(
                 f"provider create {grant} --type generic-oauth2 --credential-key TOKEN --config client_id={grant} "
+                f"--config API_HOST={NODE} "
                 f"--token-url https://{NODE}:{self.issuer.port}/token --credential refresh_token={grant}.0"
             )
         providers = " ".join(f"--provider {grant}" for grant in GRANTS)
@@ -276,6 +280,50 @@ def test_any_change_of_size_keeps_the_quorum_and_restarts_nothing(release, unint
         release.create(f"from-{size}-to-{wanted}")
         size = wanted
     assert release.pods()["evermint-0"] == first
+
+
+def start_task_with_the_agents_of_the_chart(release):
+    """Follows containers.md. The task runs outside of a pod, and reaches the agents through their Service."""
+    shell, (commands,) = release.shell, blocks("containers.md", section="Kubernetes")
+    inside = "kubectl exec evermint-0 -- evermint"
+    options = ",".join(workload.agent_options(NODE, "/etc/evermint/agent/cluster-ca.crt"))
+    enable = commands.partition("\n\n")[0].replace("evermint client create", f"{inside} client create")
+    shell.run(f"""evermint agent init; kubectl create namespace tasks
+        issuer=$(kubectl get --raw /.well-known/openid-configuration | jq -r .issuer)
+        {enable} --set 'agent.extraArgs={{{options}}}' --wait
+        {inside} sandbox create task-17 --provider first""")
+
+    address = release.kubernetes.get("service evermint-agent")["spec"]["clusterIP"]
+    files = shell.directory / "evermint-agent/public"
+    variables = release.evermint(f"agent env --sandbox task-17 --url http://{address}:7480 --files {files}")
+    release.kubernetes.write("agent.py", workload.PROGRAM.format(api=NODE))
+    wait_for("the Service", lambda: shell.works(f"curl --max-time 2 http://{address}:7480"))
+    return shell.start("task", f"exec env {shlex.join(variables.splitlines())} python3 agent.py > task.calls")
+
+
+def test_no_call_of_a_task_fails_while_each_node_is_switched_off_and_replaced(release):
+    shell, kubernetes = release.shell, release.kubernetes
+    shell.certificate("api", "release-ca", f"IP:{NODE}")
+    with workload.start_api(NODE, shell.directory / "api", release.issuer):
+        task = start_task_with_the_agents_of_the_chart(release)
+        calls = workload.Calls(shell, "task", release.issuer, "first")
+        first_replicas = {replica["id"] for replica in release.status()["replicas"]}
+
+        for n in range(3):
+            kubernetes.kubelet.pods[release.pods()[f"evermint-{n}"]].switch_off()
+            survivor = f"kubectl exec evermint-{(n + 1) % 3} -- evermint"
+            shell.run(f"""{survivor} cluster status; {survivor} provider rotate first --wait
+                {survivor} provider create without-{n} --type generic --credential KEY=value""")
+            calls.wait_for_newest_token()
+
+            shell.run(REPLACE_NODE.replace("evermint-1", f"evermint-{n}"))
+            release.settle()
+
+        calls.finish()
+        task.terminate()
+    assert not first_replicas & {replica["id"] for replica in release.status()["replicas"]}
+    shell.run("helm upgrade evermint deploy/helm/evermint --reuse-values --wait --set agent.enabled=false")
+    wait_for("the end of the agents", lambda: len(release.pods()) == 3)
 
 
 def test_a_truncated_backup_and_a_wrong_key_lose_nothing(release):

@@ -10,15 +10,16 @@ import urllib.request
 
 import podman
 import pytest
+import workload
 from mock_http import MockHandler, MockServer
 from operated import Issuer
 from podman import HOST
 from support import ROOT, Shell, blocks, wait_for
 
 PAGE = "run-a-cluster.md"
-INSTALL, CREATE_TOKEN, GIVE_TOKEN = blocks(PAGE, section="Start three replicas")
+INSTALL, CREATE_TOKEN, GIVE_TOKEN = blocks(PAGE, section="Install hosts by hand")
 (CERTIFICATES,) = blocks(PAGE, section="Certificates for the API")
-(RESTORE,) = blocks("operations.md", section="Restore the services from a backup")
+RESTORE, _ = blocks("operations.md", section="Restore the services from a backup")
 (RECOVER,) = blocks("operations.md", section="Recover the services from a survivor")
 (REPLACE_KEY,) = blocks("operations.md", section="Give the services a new key")
 ADDRESSES = {"a": "10.246.0.11", "b": "10.246.0.12", "c": "10.246.0.13"}
@@ -48,7 +49,7 @@ def wait_until_healthy(shell, container):
 def create_grant(shell, evermint, issuer):
     """Returns the credentials of a client that can read it."""
     shell.run(f"""{evermint} provider create crm --type generic-oauth2 --credential-key TOKEN --config client_id=app \
-        --token-url https://{HOST}:{issuer.port}/token --credential refresh_token=crm.0""")
+        --config API_HOST={HOST} --token-url https://{HOST}:{issuer.port}/token --credential refresh_token=crm.0""")
     client = json.loads(shell.run(f"{evermint} client create reader --provider crm -o json"))
     return base64.b64encode(f"{client['client_id']}:{client['client_secret']}".encode()).decode()
 
@@ -92,7 +93,7 @@ def test_the_image_is_healthy_with_tls_and_only_while_a_replica_is_ready(shell):
     shell.run("podman rm --force --time 0 single")
 
 
-def test_the_replicas_of_compose_serve_and_mint_through_a_restart_of_each(shell):
+def test_the_replicas_of_compose_serve_and_mint_through_a_restart_and_a_replacement_of_each(shell):
     issuer = Issuer(TOKEN_SECONDS, HOST, shell.directory / "mock")
     for_the_mock = {
         "environment": {
@@ -118,6 +119,21 @@ def test_the_replicas_of_compose_serve_and_mint_through_a_restart_of_each(shell)
             shell.run(f"{evermint} provider rotate crm; {compose} restart --no-deps {replica}")
             wait_until_healthy(shell, f"deploy-{replica}-1")
             settle(shell, evermint)
+
+    (shell.directory / "agent.py").write_text(workload.PROGRAM.format(api=HOST))
+    options = " ".join(workload.agent_options(HOST, "mock-ca.crt"))
+    with workload.start_api(HOST, shell.directory / "mock", issuer):
+        agent = shell.start("agent", f"exec {evermint} agent run --provider crm {options} -- python3 agent.py > a.calls")
+        calls = workload.Calls(shell, "a", issuer, "crm")
+        for replica in replicas:
+            shell.run(f"""{compose} kill {replica}; {compose} rm --force {replica}; podman volume rm deploy_{replica}
+                {evermint} provider list; {evermint} provider rotate crm --wait""")
+            calls.wait_for_newest_token()
+            shell.run(f"{compose} up --detach --no-build --no-deps {replica}")
+            wait_until_healthy(shell, f"deploy-{replica}-1")
+            settle(shell, evermint)
+        calls.finish()
+        agent.terminate()
 
     shell.run(f"{compose} down; {compose} up --detach --no-build")
     settle(shell, evermint)

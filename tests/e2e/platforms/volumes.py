@@ -4,6 +4,8 @@ import base64
 import os
 import subprocess
 
+from api_server import ApiError
+
 
 class Volumes:
     def __init__(self, api, pod, directory, claims):
@@ -24,6 +26,8 @@ class Volumes:
             path = self.directory / name
             if kind == "persistentVolumeClaim":
                 claim = self.api.get(f"{self.namespace}/persistentvolumeclaims/{source['claimName']}")
+                if "deletionTimestamp" in claim["metadata"]:
+                    raise ApiError("the scheduler places no pod whose claim is being deleted")
                 path = self.claims / claim["metadata"]["uid"]
                 (path / "lost+found").mkdir(mode=0o700, parents=True, exist_ok=True)
             path.mkdir(parents=True, exist_ok=True)
