@@ -19,8 +19,6 @@ jobs:
       fail-fast: false
       matrix:
         part: [tests, compat, timing]
-    # A busy runner can fail a test that depends on timing. That must not hold back the draft of a release, which a person checks.
-    continue-on-error: ${{ github.ref_type == 'tag' && matrix.part == 'timing' }}
     runs-on: ubuntu-latest
     container:
       image: rust:1.95-bookworm
