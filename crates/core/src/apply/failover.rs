@@ -86,8 +86,7 @@ impl Tx<'_> {
         Ok(Done::Changed(true))
     }
 
-    /// The replica that was given `ticket`, the right to run one mint. `None` if that mint has
-    /// already ended.
+    /// The replica that was given `ticket`. `None` if that mint has already ended.
     fn owner_of_ticket(&self, id: &CredentialId, ticket: TicketId) -> Option<ReplicaId> {
         let open = self.state.credentials.get(id)?.open_ticket()?;
         (open.id == ticket).then_some(open.owner)
@@ -107,16 +106,11 @@ impl Tx<'_> {
         let has_moved = must_move && credential.pass_on(self.state, replica, now);
 
         // In a *round*, each replica tries the credential once.
-        let is_first_round = credential
-            .failover
-            .iter()
-            .all(|f| f.next_round_at.is_none());
+        let next_round_at = credential.failover.as_ref().and_then(|f| f.next_round_at);
+        let is_untried = has_moved && next_round_at.is_none();
         if let Some(refresh) = &mut credential.refresh {
-            let is_untried = has_moved && is_first_round;
-            refresh.set_schedule(
-                self.scheduler(refresh)
-                    .after_failover(failure.class, is_untried),
-            );
+            let scheduler = self.scheduler(refresh);
+            refresh.set_schedule(scheduler.after_failover(failure.class, is_untried));
         }
         self.put_credential(credential);
     }

@@ -22,10 +22,7 @@ impl Tx<'_> {
 
         provider.labels = labels;
         provider.version += 1;
-        self.audit_change(
-            "set-labels",
-            format_args!("{}/{}", provider.workspace, provider.name),
-        );
+        self.audit_provider("set-labels", &provider);
         self.put_provider(provider);
         changed(true)
     }

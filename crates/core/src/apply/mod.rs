@@ -42,7 +42,7 @@ use crate::id::{CredentialId, Position, ProviderId, RequestId};
 use crate::involved::Involved;
 use crate::provider::{Provider, Sandbox};
 use crate::record::Key;
-use crate::schedule::Scheduler;
+use crate::schedule::{Schedule, Scheduler};
 use crate::settings::Settings;
 use crate::state::{ANSWERS_MAX, State};
 use crate::time::{CalendarMs, Stamp, UnixMs};
@@ -371,6 +371,20 @@ impl Tx<'_> {
     /// Decides the schedule of `refresh` after this command.
     fn scheduler<'s>(&'s self, refresh: &'s Refresh) -> Scheduler<'s> {
         Scheduler::new(self.state, refresh, self.stamp.at)
+    }
+
+    /// Stores `credential` with the schedule that `event` returns. Returns `None`, and stores nothing,
+    /// if there is no refresh or `event` returns `None`.
+    fn put_scheduled<S: Into<Option<Schedule>>>(
+        &mut self,
+        credential: &Credential,
+        event: impl FnOnce(Scheduler<'_>) -> S,
+    ) -> Option<()> {
+        let schedule = event(self.scheduler(credential.refresh.as_ref()?)).into()?;
+        let mut credential = credential.clone();
+        credential.refresh.as_mut()?.set_schedule(schedule);
+        self.put_credential(credential);
+        Some(())
     }
 
     /// The real time of this command, for records of what happened.

@@ -101,10 +101,10 @@ impl Tx<'_> {
 
         // These credentials have no grant yet, so they stay stopped until somebody logs in.
         for id in &plan.without_login {
-            let mut credential = self.credential(id)?;
-            let refresh = credential.refresh.as_mut().ok_or(Refusal::NoRefresh)?;
-            refresh.set_schedule(self.scheduler(refresh).after_obstacle(Obstacle::NoLogin));
-            self.put_credential(credential);
+            self.put_scheduled(&self.credential(id)?, |s| {
+                s.after_obstacle(Obstacle::NoLogin)
+            })
+            .ok_or(Refusal::NoRefresh)?;
         }
         Ok(done)
     }

@@ -231,10 +231,7 @@ impl Tx<'_> {
         provider.version += 1;
         provider.touched = self.stamp.position;
         let version = provider.version;
-        self.audit_change(
-            "update-provider",
-            format_args!("{}/{}", provider.workspace, provider.name),
-        );
+        self.audit_provider("update-provider", &provider);
         self.put_provider(provider);
         Ok(Done::Version(version))
     }
@@ -399,6 +396,10 @@ impl Tx<'_> {
             refresh.set_schedule(self.scheduler(&refresh).after_push(credential));
             credential.refresh = Some(refresh);
         }
+    }
+
+    pub(super) fn audit_provider(&mut self, command: &str, of: &Provider) {
+        self.audit_change(command, format_args!("{}/{}", of.workspace, of.name));
     }
 
     /// Refuses to change a key directly if it is an additional output of a refresh.

@@ -246,6 +246,15 @@ pub struct Ticket {
 }
 
 impl Ticket {
+    /// The record of this mint, if its response is lost.
+    pub fn lost(&self) -> LostMint {
+        LostMint {
+            ticket: self.id,
+            replica: self.owner,
+            at: self.granted_at,
+        }
+    }
+
     /// The credential that gets the token, if the ticket is stored in `credential`.
     pub fn subject(&self, credential: &CredentialId) -> CredentialId {
         credential.with_key(self.derived.as_ref().unwrap_or(&credential.key).clone())
@@ -312,15 +321,6 @@ impl Doubt {
                 "start replica {} again with its disk; otherwise the old token is tried once at the end of the waiting time",
                 self.ticket.owner
             ),
-        }
-    }
-
-    /// The mint in doubt.
-    pub fn lost(&self) -> LostMint {
-        LostMint {
-            ticket: self.ticket.id,
-            replica: self.ticket.owner,
-            at: self.ticket.granted_at,
         }
     }
 }

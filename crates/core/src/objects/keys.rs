@@ -261,22 +261,8 @@ fn sealed_in_changes<'a>(
         results: _,
     } = changes;
 
-    let amendments = test
-        .pending()
-        .into_iter()
-        .flat_map(|pending| &pending.queue);
-    let of_amendments =
-        amendments
-            .flat_map(|amendment| &amendment.material)
-            .map(move |(name, sealed)| {
-                (
-                    Place::PendingMaterial {
-                        credential: id.clone(),
-                        name: name.clone(),
-                    },
-                    sealed,
-                )
-            });
+    let amendments = test.pending().into_iter().flat_map(|p| &p.queue);
+    let of_amendments = amendments.flat_map(|amendment| &amendment.material);
 
     let of_trial = test.trial().into_iter().flat_map(|trial| {
         // The refresh of a trial has no changes of its own.
@@ -300,6 +286,10 @@ fn sealed_in_changes<'a>(
         material
     });
 
+    let of_amendments = of_amendments.map(move |(name, sealed)| {
+        let (credential, name) = (id.clone(), name.clone());
+        (Place::PendingMaterial { credential, name }, sealed)
+    });
     let of_trial = of_trial.map(move |(name, sealed)| {
         let (credential, name) = (id.clone(), name.clone());
         (Place::TrialMaterial { credential, name }, sealed)

@@ -4,27 +4,16 @@
 //! and a Conditional Access policy refuses valid grants until an admin changes it. So the
 //! *material* decides whether Evermint retries at all, and the *error* decides only how soon.
 //!
-//! A *reader* is a sandbox or client that asks for the credential's token. Material that nobody
-//! reads is retried rarely, and a reader shortens that pause. [`crate::schedule`] applies these
-//! rules when a mint fails.
-
-use std::time::Duration;
+//! Material that nobody reads is retried rarely, and a reader shortens that pause.
+//! [`crate::schedule`] applies these rules when a mint fails.
 
 use serde::{Deserialize, Serialize};
 
 use crate::credential::{Credential, Refresh, Verdict};
 use crate::doubt::served;
 use crate::mint::FailureClass;
-use crate::refresh::jitter;
 use crate::strategy::ReplayPolicy;
-use crate::time::{UnixMs, millis};
-
-/// The longest pause between two retries of refused material that nobody reads.
-pub const REFUSAL_PAUSE_MAX: Duration = Duration::from_secs(86_400);
-
-/// The shortest pause for a refused connection that nobody reads. It is long because users often
-/// revoke their grants on purpose.
-const CONNECTION_PAUSE_MIN: Duration = Duration::from_secs(300);
+use crate::time::UnixMs;
 
 /// The pause after a failed mint. It ends at [`Refresh::due_at`], unless a reader needs the token
 /// earlier.
@@ -102,35 +91,4 @@ impl Credential {
         };
         Some(backoff.earliest_retry.max(expiry.unwrap_or_default()))
     }
-}
-
-/// The time of the next retry of material that has been refused since `refused_since`.
-///
-/// The pause is as long as the refusal has lasted, so it doubles with each retry, up to
-/// [`REFUSAL_PAUSE_MAX`]. A jitter adds up to a tenth. A provider is retried before its current
-/// token expires, but nothing is retried before `earliest_retry`.
-pub(crate) fn retry_after_refusal(
-    credential: &Credential,
-    refused_since: UnixMs,
-    earliest_retry: UnixMs,
-    now: UnixMs,
-) -> UnixMs {
-    let mut pause = now.since(refused_since).min(REFUSAL_PAUSE_MAX);
-    if credential.is_connection() {
-        pause = pause.max(CONNECTION_PAUSE_MIN);
-    }
-
-    let pause_ms = millis(pause);
-    let salt = ("refusal", credential.attempt.0);
-    let jitter_ms = jitter(&credential.id, salt, pause_ms / 10);
-    let mut retry_at = now + Duration::from_millis(pause_ms + jitter_ms);
-
-    // A connection needs a token only when somebody reads it.
-    if let Some(token) = served(credential)
-        && now < token.expires_at
-        && !credential.is_connection()
-    {
-        retry_at = retry_at.min(token.mandatory_from());
-    }
-    retry_at.max(earliest_retry)
 }

@@ -1,4 +1,4 @@
-//! Calculates when a credential is due, from its lifetime, the settings and its id.
+//! The arithmetic of [`crate::schedule`]: times from a lifetime, the settings and a credential's id.
 //!
 //! There are two windows before a token's expiry, proportional to its lifetime. In the *advisory*
 //! window the token is replaced. In the *mandatory* window, the last minute, retries are fast. The
@@ -23,10 +23,6 @@ pub const URGENT_RETRY_MS: u64 = 5_000;
 pub const LIFETIME_MAX_MS: u64 = 10 * 366 * 86_400_000;
 /// Maximum accepted `Retry-After` in milliseconds.
 pub const RETRY_AFTER_MAX_MS: u64 = 3_600_000;
-/// How long a refused client or request is retried if its material is not
-/// [safe to retry](crate::backoff) indefinitely. Entra refuses new client secrets for up to two
-/// minutes, and good ones now and then.
-pub const REFUSAL_CONFIRMATION: Duration = Duration::from_secs(600);
 /// Maximum of [`refusal_floor_ms`], in multiples of the backoff base.
 const REFUSAL_FLOOR_BASES: u64 = 30;
 
@@ -74,28 +70,6 @@ pub fn due_after_ms(
         .min(lifetime_ms)
 }
 
-/// The time in milliseconds after which a connection that nobody reads is minted: `keep_alive_ms`,
-/// less a jitter of up to a tenth.
-pub fn keep_alive_after_ms(
-    credential: &CredentialId,
-    generation: Generation,
-    keep_alive_ms: u64,
-) -> u64 {
-    keep_alive_ms - jitter(credential, ("keep-alive", generation.0), keep_alive_ms / 10)
-}
-
-/// Minimum time between mints that sandboxes request: a quarter of the value's lifetime, and at
-/// least one minute. So a malicious sandbox can cause at most four mints per lifetime.
-pub fn early_gap(lifetime: Option<Duration>) -> Duration {
-    const GAP_MIN: Duration = Duration::from_secs(60);
-    lifetime.map_or(GAP_MIN, |lifetime| (lifetime / 4).max(GAP_MIN))
-}
-
-/// The mandatory window of a token with this lifetime.
-pub fn mandatory_window(lifetime: Duration) -> Duration {
-    (lifetime / 8).min(Duration::from_millis(MANDATORY_MAX_MS))
-}
-
 /// The current token during retries.
 #[derive(Clone, Copy, Debug)]
 pub struct Served {
@@ -108,8 +82,9 @@ pub struct Served {
 impl Served {
     /// The beginning of the mandatory window.
     pub fn mandatory_from(self) -> UnixMs {
-        self.expires_at
-            .minus(mandatory_window(self.expires_at.since(self.issued_at)))
+        let eighth = self.expires_at.since(self.issued_at) / 8;
+        let window = eighth.min(Duration::from_millis(MANDATORY_MAX_MS));
+        self.expires_at.minus(window)
     }
 }
 

@@ -18,8 +18,6 @@ pub const FORMAT: &str = "format";
 pub const INTERVAL: &str = "interval";
 
 const DEFAULT_INTERVAL: Time = Time::secs(900);
-/// The limit of the pauses after failed runs, unless the interval is longer.
-const FAILURE_PAUSE_MAX: Duration = Duration::from_secs(6 * 3_600);
 const INTERVAL_MIN: Time = Time::secs(1);
 const INTERVAL_MAX: Time = Time::secs(365 * 86_400);
 
@@ -99,26 +97,6 @@ impl Credential {
         self.refresh
             .iter()
             .any(|refresh| refresh.config.is_key_command())
-    }
-
-    /// The minimum pause after a failed run of its command. It begins at the interval and doubles
-    /// with each failure, because each run may open a dialog. `None` unless the command has an
-    /// interval, and a stored key that does not expire can be served meanwhile.
-    pub(crate) fn pause_after_failures(
-        &self,
-        config: &RefreshConfig,
-        failures: u32,
-    ) -> Option<Duration> {
-        let interval = config.key_interval()?;
-        self.value
-            .as_ref()
-            .filter(|value| value.expires_at.is_none())?;
-        let factor = 2_u32.saturating_pow(failures.saturating_sub(1));
-        Some(
-            interval
-                .saturating_mul(factor)
-                .min(FAILURE_PAUSE_MAX.max(interval)),
-        )
     }
 
     /// Whether its command runs again only when an operator rotates the credential or an API

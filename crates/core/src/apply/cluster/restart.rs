@@ -11,8 +11,9 @@ use std::sync::Arc;
 use imbl::OrdMap;
 
 use crate::apply::Tx;
+use crate::apply::mint::settle;
 use crate::connector::Usage;
-use crate::credential::{Credential, Doubt, Phase, ResponseStatus, Settled, TicketEnd};
+use crate::credential::{Credential, Doubt, Phase, ResponseStatus, TicketEnd};
 use crate::id::{CredentialId, InstallationId, Position, ReplicaId};
 use crate::identity::Identity;
 use crate::provider::Sandbox;
@@ -200,10 +201,7 @@ impl Tx<'_> {
                     is_forced: false,
                 }));
             } else {
-                credential.settled = Some(Box::new(Settled {
-                    ticket: ticket.id,
-                    end: TicketEnd::Superseded,
-                }));
+                settle(&mut credential, ticket.id, TicketEnd::Superseded);
             }
         }
 

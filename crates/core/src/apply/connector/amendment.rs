@@ -1,8 +1,7 @@
 //! Changes the OAuth client of a connector.
 //!
 //! A mistyped client secret would cut off all of its users. So the change is normally queued as an
-//! *amendment* in the connector's *template*, the credential that stores the client. The
-//! connections of a few users, the *canaries*, then try it in their next mints.
+//! *amendment* in the template, and the connections of a few users, the *canaries*, then try it.
 //! `apply/refresh/amendment.rs` evaluates those mints, and calls `apply_connector_amendment` when
 //! it accepts the amendment.
 

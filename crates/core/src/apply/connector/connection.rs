@@ -1,8 +1,5 @@
 //! Applies the commands that create, import and delete *connections*.
-//!
-//! The *template* of a [connector](crate::connector) stores the OAuth client. A connection is
-//! stored as a provider with a single credential, so that it gets tokens like any other: its
-//! refresh holds the user's refresh token.
+//! [`crate::connector`] describes how they are stored.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -78,11 +75,7 @@ impl Tx<'_> {
         }
 
         provider.version += 1;
-        self.audit_involving(
-            Involved::from_provider(&provider),
-            "connect",
-            audit_description(&provider),
-        );
+        self.audit_connection("connect", &provider);
         self.put_provider(provider);
         self.put_credential(credential);
         if command.is_new {
@@ -200,11 +193,7 @@ impl Tx<'_> {
         let user = (connection.connector, connection.user.clone());
         self.state.connections.remove(&user);
         self.touch_sandboxes(connection.connector, &BTreeSet::from([&connection.user]));
-        self.audit_involving(
-            Involved::from_provider(&provider),
-            "delete-connection",
-            audit_description(&provider),
-        );
+        self.audit_connection("delete-connection", &provider);
 
         // This connection was testing a pending change of the connector, so another one has to take
         // over.
@@ -280,16 +269,13 @@ impl Tx<'_> {
     pub(super) fn user_refresh(
         &self,
         connector: &Provider,
-        NewRefresh {
-            mut config,
-            material,
-        }: NewRefresh,
+        mut new: NewRefresh,
         login_ends_at: Option<CalendarMs>,
     ) -> Refresh {
         // Only the connector warns about the expiry of the app's secrets.
-        config.material_ends.clear();
+        new.config.material_ends.clear();
 
-        let mut refresh = Refresh::new(config, material, self.stamp);
+        let mut refresh = Refresh::new(new.config, new.material, self.stamp);
         refresh.usage = Some(Box::new(Usage::Connection {
             connector: connector.id,
             login_ends_at,
@@ -310,17 +296,13 @@ impl Tx<'_> {
             self.put_sandbox(sandbox);
         }
     }
-}
 
-/// Describes a connection for the audit trail. This links the user to the id, which is all that the
-/// records of mints contain.
-pub(super) fn audit_description(connection: &Provider) -> String {
-    let Provider {
-        workspace,
-        name,
-        id,
-        ..
-    } = connection;
-    let user = connection.user().map_or("", UserId::as_str);
-    format!("{workspace}/{name} {id} user={user}")
+    /// Writes the audit record of a change. It links the user to the id, which is all that the
+    /// records of mints contain.
+    pub(super) fn audit_connection(&mut self, command: &str, connection: &Provider) {
+        let (workspace, name, id) = (&connection.workspace, &connection.name, connection.id);
+        let user = connection.user().map_or("", UserId::as_str);
+        let object = format_args!("{workspace}/{name} {id} user={user}");
+        self.audit_involving(Involved::from_provider(connection), command, object);
+    }
 }

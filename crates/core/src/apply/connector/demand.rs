@@ -1,8 +1,4 @@
 //! Handles the reads of connections, and their expired tokens.
-//!
-//! Most users are idle, so their tokens are not kept fresh. A connection is minted *on demand*,
-//! when a *reader* (a sandbox or a client) needs its token. Otherwise it is minted only as a
-//! *keep-alive*, often enough that the issuer does not expire an unused refresh token.
 
 use crate::apply::provider::check_count;
 use crate::apply::{Tx, changed};
@@ -13,18 +9,12 @@ impl Tx<'_> {
     /// Brings the next mint forward for a reader, or raises its priority. Does nothing if there is
     /// a newer token than the reader saw.
     pub(crate) fn mint_on_demand(&mut self, command: &MintOnDemand) -> Outcome {
-        let mut credential = self.credential(&command.credential)?;
-        let refresh = credential.refresh.as_ref();
-        let schedule = refresh.and_then(|refresh| self.scheduler(refresh).after_read(&credential));
-        let is_current = credential.generation == command.generation;
-        let (Some(refresh), Some(schedule), true) = (&mut credential.refresh, schedule, is_current)
-        else {
+        let credential = self.credential(&command.credential)?;
+        if credential.generation != command.generation {
             return changed(false);
-        };
-
-        refresh.set_schedule(schedule);
-        self.put_credential(credential);
-        changed(true)
+        }
+        let stored = self.put_scheduled(&credential, |s| s.after_read(&credential));
+        changed(stored.is_some())
     }
 
     /// Removes the expired access tokens of connections, so that idle connections take less space.

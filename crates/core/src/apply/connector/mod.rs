@@ -6,7 +6,7 @@
 //! rest:
 //! - `amendment`: changes of the OAuth client that a mint has to test first.
 //! - `connection`: the users' grants.
-//! - `demand`: when a connection is due for a mint.
+//! - `demand`: reads of connections, and their expired tokens.
 //! - `login`: the steps of hosted logins.
 //! - `reschedule`: how a change of the connector reaches its connections.
 //! - `revocation`: revoking a user's grant.
@@ -132,10 +132,7 @@ impl Tx<'_> {
         } else {
             "update-connector"
         };
-        self.audit_change(
-            name,
-            format_args!("{}/{}", provider.workspace, provider.name),
-        );
+        self.audit_provider(name, &provider);
         self.put_provider(provider);
 
         if command.template.is_some() || command.resume || is_sooner {

@@ -8,7 +8,7 @@
 use crate::apply::Tx;
 use crate::command::{Done, Outcome, UpdateConnector};
 use crate::connector::{BATCH_MAX, EXAMINED_MAX, Reschedule};
-use crate::credential::{Credential, Verdict};
+use crate::credential::Verdict;
 use crate::id::ProviderId;
 use crate::version::Feature;
 
@@ -34,10 +34,8 @@ impl Tx<'_> {
         if !self.state.has(Feature::BatchedReschedules) {
             // Replicas of earlier releases change all connections here, in this order.
             for stored in self.state.credentials.clone().values() {
-                if stored.connector() == Some(connector)
-                    && let Some(credential) = self.rescheduled(stored, &reschedule)
-                {
-                    self.put_credential(credential);
+                if stored.connector() == Some(connector) {
+                    self.put_scheduled(stored, |s| s.after_connector_change(stored, &reschedule));
                 }
             }
             return;
@@ -85,29 +83,22 @@ impl Tx<'_> {
                 break;
             }
             reschedule.examined += 1;
-            if let Some(stored) = self.state.sole_credential(connection) {
-                changed.extend(self.rescheduled(stored, &reschedule));
+            if let Some(stored) = self.state.sole_credential(connection)
+                && let Some(old) = &stored.refresh
+                && let Some(next) = self
+                    .scheduler(old)
+                    .after_connector_change(stored, &reschedule)
+            {
+                changed.push((stored.clone(), next));
             }
         }
 
-        for credential in changed {
-            self.put_credential(credential);
+        for (credential, schedule) in changed {
+            self.put_scheduled(&credential, |_| schedule);
         }
         if let Some(next_user) = next_user {
             reschedule.next_user = next_user;
             self.state.meta.reschedules.insert(connector, reschedule);
         }
-    }
-
-    /// The new version of a connection; `None` if the change does not affect it.
-    fn rescheduled(&self, stored: &Credential, change: &Reschedule) -> Option<Credential> {
-        let old = stored.refresh.as_ref()?;
-        let schedule = self.scheduler(old).after_connector_change(stored, change)?;
-        let mut refresh = old.clone();
-        refresh.set_schedule(schedule);
-        Some(Credential {
-            refresh: Some(refresh),
-            ..stored.clone()
-        })
     }
 }

@@ -6,13 +6,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::connection::audit_description;
 use super::refusal;
 use crate::apply::Tx;
 use crate::command::{CreateProvider, Done, NewRefresh, Outcome, Refusal, SetUserKey, StaticValue};
 use crate::credential::RefreshConfig;
 use crate::id::CredentialKey;
-use crate::involved::Involved;
 use crate::strategy::Strategy;
 
 impl Tx<'_> {
@@ -45,11 +43,7 @@ impl Tx<'_> {
             connection.connected_at = self.date();
         }
 
-        self.audit_involving(
-            Involved::from_provider(&provider),
-            "set-user-key",
-            audit_description(&provider),
-        );
+        self.audit_connection("set-user-key", &provider);
         self.put_provider(provider);
         self.put_credential(credential);
         if command.is_new {

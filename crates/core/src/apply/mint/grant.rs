@@ -1,8 +1,5 @@
 //! Grants the ticket for a mint, if its owner asks from a current state and no other mint of the
-//! credential can still be running.
-//!
-//! The [parent module](super) describes the protocol, and explains *trial*, *amendment* and
-//! *epoch*.
+//! credential can still be running. The [parent module](super) describes the protocol.
 
 use crate::apply::Tx;
 use crate::command::{Done, GrantTicket, Outcome, Refusal};
@@ -138,10 +135,8 @@ impl Tx<'_> {
             }
             Phase::InDoubt(doubt) => {
                 self.supersede(refresh, doubt);
-                credential.settled = Some(Box::new(Settled {
-                    ticket: doubt.ticket.id,
-                    end: TicketEnd::Superseded,
-                }));
+                let (ticket, end) = (doubt.ticket.id, TicketEnd::Superseded);
+                credential.settled = Some(Box::new(Settled { ticket, end }));
             }
             Phase::Idle => {}
         }

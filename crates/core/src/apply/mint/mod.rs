@@ -165,7 +165,7 @@ impl Tx<'_> {
 
             // Nothing depends on the outcome, so there is nothing to doubt.
             TicketStatus::Voided(ticket) => {
-                self.close_voided(credential, &ticket);
+                self.close_ticket(credential, &ticket, TicketEnd::Voided, MintEnd::Voided);
                 Ok(Done::Settled)
             }
             TicketStatus::Trial(_) => self.end_trial_mint(credential, &TrialEnd::Expired),
@@ -207,26 +207,30 @@ impl Tx<'_> {
             refresh.set_schedule(self.scheduler(refresh).after_abandoned_doubt());
         }
 
-        let id = credential.id.clone();
-        settle(&mut credential, ticket.id, TicketEnd::Abandoned);
-        self.put_credential(credential);
-        self.audit_mint(&id, ticket, MintEnd::Abandoned);
+        self.close_ticket(credential, ticket, TicketEnd::Abandoned, MintEnd::Abandoned);
         Ok(Done::Settled)
     }
 
     /// Discards the result of a voided ticket. The ticket is closed although the command is
     /// refused, because the next mint has to wait for that.
     fn refuse_voided(&mut self, credential: Credential, ticket: &Ticket) -> Outcome {
-        self.close_voided(credential, ticket);
+        self.close_ticket(credential, ticket, TicketEnd::Voided, MintEnd::Voided);
         self.keep_changes();
         Err(Refusal::Voided)
     }
 
-    fn close_voided(&mut self, mut credential: Credential, ticket: &Ticket) {
-        let id = credential.id.clone();
-        settle(&mut credential, ticket.id, TicketEnd::Voided);
-        self.put_credential(credential);
-        self.audit_mint(&id, ticket, MintEnd::Voided);
+    /// Settles a ticket, stores its credential, and writes the audit record.
+    pub(super) fn close_ticket(
+        &mut self,
+        mut of: Credential,
+        ticket: &Ticket,
+        end: TicketEnd,
+        audited: MintEnd,
+    ) {
+        let id = of.id.clone();
+        settle(&mut of, ticket.id, end);
+        self.put_credential(of);
+        self.audit_mint(&id, ticket, audited);
     }
 
     /// Writes the audit record of a mint, for the credential that was to get the token. The record

@@ -17,7 +17,6 @@
 
 use crate::amendment::{Amendment, Pending, Turn};
 use crate::apply::Tx;
-use crate::apply::mint::settle;
 use crate::audit::MintEnd;
 use crate::change::TRIES_MAX;
 use crate::command::{AmendRefresh, Done, Outcome, Refusal};
@@ -272,22 +271,18 @@ impl Tx<'_> {
         let refresh = credential.refresh.as_mut().ok_or(Refusal::NoRefresh)?;
         refresh.set_schedule(self.scheduler(refresh).after_refused_test(due));
 
-        settle(&mut credential, ticket.id, TicketEnd::Failed);
-        self.put_credential(credential);
-        self.audit_mint(id, ticket, MintEnd::Failed(failure.cause.clone()));
+        let audited = MintEnd::Failed(failure.cause.clone());
+        self.close_ticket(credential, ticket, TicketEnd::Failed, audited);
         Ok(Done::Settled)
     }
 
     /// Makes the canary due, unless a restore forbids sending its refresh token.
     pub(crate) fn wake_canary(&mut self, client_source: &CredentialId) -> Option<()> {
-        let mut canary = Credential::clone(self.state.canary_of(client_source)?);
-        let refresh = canary
-            .refresh
-            .as_mut()
-            .filter(|refresh| !refresh.is_restored())?;
-        refresh.set_schedule(self.scheduler(refresh).after_rotation());
-        self.put_credential(canary);
-        Some(())
+        let canary = self.state.canary_of(client_source)?.clone();
+        if canary.refresh.as_ref()?.is_restored() {
+            return None;
+        }
+        self.put_scheduled(&canary, |s| s.after_rotation())
     }
 
     /// Continues a test that a committed mint has left undecided.

@@ -313,7 +313,8 @@ impl Tx<'_> {
         credential.refresh = Some(match trial {
             Some(trial) => {
                 let mut next = trial.refresh;
-                next.inherit(&old);
+                next.inherit(Some(&old));
+                next.last_mint_at = None; // That mint used the old grant.
                 let position = next.revision();
                 next.changes = old.changes.and_then(|changes| {
                     let waiting = Some(changes.waiting.filter(|w| w.asked == position)?);

@@ -233,14 +233,8 @@ impl Tx<'_> {
     /// takes scopes away from the parent's refresh token. Their status gives the reason.
     fn stop_borrowers(&mut self, parent: &CredentialId) {
         let running = derived::borrowers(self.state, parent).filter(|child| child.due().is_some());
-        for mut child in Vec::from_iter(running.map(|child| child.as_ref().clone())) {
-            if let Some(refresh) = &mut child.refresh {
-                refresh.set_schedule(
-                    self.scheduler(refresh)
-                        .after_obstacle(Obstacle::ShrinksParent),
-                );
-            }
-            self.put_credential(child);
+        for child in Vec::from_iter(running.cloned()) {
+            self.put_scheduled(&child, |s| s.after_obstacle(Obstacle::ShrinksParent));
         }
     }
 
@@ -272,8 +266,8 @@ impl Tx<'_> {
                 let config = refresh.config.as_ref().clone();
                 self.configure_derived(&mut child, config);
                 if let Some(refresh) = &mut child.refresh {
-                    refresh
-                        .set_schedule(self.scheduler(refresh).after_obstacle(Obstacle::Orphaned));
+                    let scheduler = self.scheduler(refresh);
+                    refresh.set_schedule(scheduler.after_obstacle(Obstacle::Orphaned));
                 }
             }
         }
@@ -289,25 +283,21 @@ impl Tx<'_> {
         let failing = derived::children(self.state, &parent.id)
             .filter(|child| child.narrowing().map(|n| n.strategy) == strategy)
             .filter(|child| child.refresh.iter().any(|r| r.failures() > 0));
-        let failing: Vec<_> = failing.map(|child| child.as_ref().clone()).collect();
-
-        for mut child in failing {
-            if let Some(refresh) = &mut child.refresh {
-                refresh.set_schedule(self.scheduler(refresh).after_parent_success());
-            }
-            self.put_credential(child);
+        for child in Vec::from_iter(failing.cloned()) {
+            self.put_scheduled(&child, |s| s.after_parent_success());
         }
     }
 
     /// Gives a child a new configuration without material, and makes its first mint due.
     fn configure_derived(&self, child: &mut Credential, config: RefreshConfig) {
-        let mut refresh = self.new_refresh(&config, &BTreeMap::new(), child);
+        let mut refresh = Refresh::new(config, BTreeMap::new(), self.stamp);
+        refresh.inherit(child.refresh.as_ref());
         refresh.is_unused = child.is_unused();
         child.refresh = Some(refresh);
         drop_doubt(child);
     }
 
-    fn children(&self, parent: &CredentialId) -> Vec<Credential> {
+    pub(super) fn children(&self, parent: &CredentialId) -> Vec<Credential> {
         let children = derived::children(self.state, parent).map(Arc::as_ref);
         children.cloned().collect()
     }
@@ -319,7 +309,7 @@ impl Tx<'_> {
         parent: &Credential,
         key: &CredentialKey,
     ) -> Result<(), Refusal> {
-        let mut child = self.credential(&parent.id.with_key(key.clone()))?;
+        let child = self.credential(&parent.id.with_key(key.clone()))?;
         if child.id.parent().as_ref() != Some(&parent.id) || !child.borrows_tickets() {
             return Err(Refusal::NotFound(Kind::Credential));
         }
@@ -327,10 +317,7 @@ impl Tx<'_> {
             return Err(Refusal::Stopped);
         }
 
-        if let Some(refresh) = &mut child.refresh {
-            refresh.set_schedule(self.scheduler(refresh).after_borrowed_ticket());
-        }
-        self.put_credential(child);
+        self.put_scheduled(&child, |s| s.after_borrowed_ticket());
         Ok(())
     }
 

@@ -1,21 +1,9 @@
-//! Puts a mint in doubt when its outcome is unknown, and schedules its retry by the rules in
-//! [`crate::doubt`].
+//! Puts a mint in doubt when its outcome is unknown. [`crate::doubt`] says when it may be retried.
 //!
 //! The issuer may have replaced a single-use refresh token in the lost response, and sending the
 //! old one again could revoke the grant. The cluster therefore prefers to wait for the replica that
 //! sent the request, which saves each response in its journal. The doubt's [`ResponseStatus`]
 //! says whether that journal may still have the response.
-//!
-//! The retry also depends on the issuer's *replay policy*: whether it accepts a spent refresh token
-//! again, for example during a short *grace period*. Such a safe retry follows the usual backoff. Any
-//! other one waits:
-//!
-//! | The response | The retry comes |
-//! | --- | --- |
-//! | may be in a journal | shortly before the access token expires, but not before the end of `doubt_wait` |
-//! | may be in a journal, and an operator has *forced* the retry | at the end of `doubt_wait` |
-//! | is in no journal | shortly before the access token expires |
-//! | is in no journal, and a token is *wanted*, because a reader or an operator waits | immediately |
 
 use std::time::Duration;
 
@@ -31,9 +19,8 @@ use crate::version::Feature;
 use crate::{derived, doubt};
 
 impl Tx<'_> {
-    /// Records that the outcome of a mint is unknown, and sets the time of the retry and the
-    /// status. `failure` is what the minting replica reported. It is `None` if the `ticket`, that
-    /// replica's time-limited right to mint, expired without a report.
+    /// Records that the outcome of a mint is unknown, and schedules the retry. `failure` is what the
+    /// minting replica reported; `None` if the ticket expired without a report.
     pub(crate) fn enter_doubt(
         &mut self,
         mut credential: Credential,
@@ -53,7 +40,7 @@ impl Tx<'_> {
         let is_wanted = self.state.has(Feature::FairQueues)
             && derived::has_waiting_borrower(self.state, &credential.id, self.stamp.at);
         let mut doubt = Doubt {
-            ticket,
+            ticket: ticket.clone(),
             since: self.stamp.at,
             until: self.stamp.at,
             response,
@@ -63,16 +50,15 @@ impl Tx<'_> {
 
         // Retries in doubt use the same material, so the first lost mint is the relevant one.
         if consumes_material {
-            refresh.lost.get_or_insert_with(|| Box::new(doubt.lost()));
+            refresh
+                .lost
+                .get_or_insert_with(|| Box::new(doubt.ticket.lost()));
         }
         doubt.until = doubt::until(self.state, &credential, &refresh, &doubt, self.stamp.at);
-        refresh.set_schedule(
-            self.scheduler(&refresh)
-                .after_doubt(&credential, &doubt, failure),
-        );
+        let scheduler = self.scheduler(&refresh);
+        refresh.set_schedule(scheduler.after_doubt(&credential, &doubt, failure));
 
         let id = credential.id.clone();
-        let ticket = doubt.ticket.clone();
         credential.phase = Phase::InDoubt(Box::new(doubt));
         credential.refresh = Some(refresh);
         self.put_credential(credential);

@@ -98,14 +98,8 @@ impl Tx<'_> {
     /// credential needs nothing here, because it is retried when its parent has minted.
     pub(crate) fn resume_refused_refreshes(&mut self) {
         for stored in self.state.credentials.clone().values() {
-            if let Some(old) = stored.refresh.as_ref().filter(|_| !stored.is_derived())
-                && let Some(schedule) = self.scheduler(old).after_upgrade_to_retries()
-            {
-                let mut refresh = old.clone();
-                refresh.set_schedule(schedule);
-                let mut credential = Credential::clone(stored);
-                credential.refresh = Some(refresh);
-                self.put_credential(credential);
+            if !stored.is_derived() {
+                self.put_scheduled(stored, |s| s.after_upgrade_to_retries());
             }
         }
     }

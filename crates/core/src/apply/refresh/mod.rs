@@ -1,7 +1,5 @@
 //! Applies the commands that configure, rotate and delete a refresh.
 //!
-//! The result of a mint becomes the credential's *value*.
-//!
 //! The submodules handle what else can happen to a refresh, such as changes that need a test, mints
 //! in doubt and revocation.
 
@@ -18,18 +16,18 @@ mod shared_grant;
 mod shrinking;
 mod superseded;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use super::mint::settle;
 use super::provider::{check_count, insert_key, unique_variables};
 use super::{Tx, changed};
 use crate::command::{
     ConfigureRefresh, DeleteRefresh, Done, Kind, MintEarly, Outcome, Refusal, ReplaceMaterial,
     RotateCredential, ValueEnd,
 };
-use crate::credential::{Credential, Early, Phase, Refresh, RefreshConfig, Settled, TicketEnd};
+use crate::credential::{Credential, Early, Phase, Refresh, TicketEnd};
 use crate::provider::limit;
-use crate::secret::Sealed;
 use crate::spent::REFRESH_TOKEN;
 use crate::version::Feature;
 
@@ -79,13 +77,11 @@ impl Tx<'_> {
 
         // Test a new configuration with an immediate mint, unless the operator has confirmed the
         // current value by giving its expiry.
-        let mut refresh = self.new_refresh(config, material, &credential);
+        let mut refresh = Refresh::new(config.clone(), material.clone(), self.stamp);
+        refresh.inherit(credential.refresh.as_ref());
         if let (Some(_), Some(Some(end))) = (&credential.value, expires_at) {
-            let left = end.since(self.date());
-            refresh.set_schedule(
-                self.scheduler(&refresh)
-                    .after_given_expiry(&credential, left),
-            );
+            let (scheduler, left) = (self.scheduler(&refresh), end.since(self.date()));
+            refresh.set_schedule(scheduler.after_given_expiry(&credential, left));
         }
         let epoch = refresh.epoch;
 
@@ -122,21 +118,6 @@ impl Tx<'_> {
         provider.version += 1;
         self.put_provider(provider);
         Ok(Done::Configured(epoch))
-    }
-
-    /// Returns a new refresh for `credential`, which inherits from its present one.
-    fn new_refresh(
-        &self,
-        config: &RefreshConfig,
-        material: &BTreeMap<String, Sealed>,
-        credential: &Credential,
-    ) -> Refresh {
-        let mut refresh = Refresh::new(config.clone(), material.clone(), self.stamp);
-        if let Some(old) = &credential.refresh {
-            refresh.inherit(old);
-            refresh.last_mint_at = old.last_mint_at;
-        }
-        refresh
     }
 
     /// Replaces the named entries of the secret material, keeps the others, and makes the next mint
@@ -229,15 +210,8 @@ impl Tx<'_> {
             return changed(true);
         }
 
-        let mut refresh = credential.refresh.take().ok_or(Refusal::NoRefresh)?;
-        refresh.set_schedule(
-            self.scheduler(&refresh)
-                .after_early_request(&credential, early),
-        );
-        credential.refresh = Some(refresh);
-
         self.audit_change("mint-early", format_args!("{id} generation {generation}"));
-        self.put_credential(credential);
+        self.put_scheduled(&credential, |s| s.after_early_request(&credential, early));
         changed(true)
     }
 
@@ -267,10 +241,6 @@ impl Tx<'_> {
 /// its ticket has expired, and nothing depends on the outcome any more.
 pub(super) fn drop_doubt(credential: &mut Credential) {
     if let Phase::InDoubt(doubt) = &credential.phase {
-        credential.settled = Some(Box::new(Settled {
-            ticket: doubt.ticket.id,
-            end: TicketEnd::Voided,
-        }));
-        credential.phase = Phase::Idle;
+        settle(credential, doubt.ticket.id, TicketEnd::Voided);
     }
 }

@@ -14,7 +14,6 @@ use std::time::Duration;
 use super::revocation::minted_value;
 use crate::apply::Tx;
 use crate::credential::{Credential, PendingRevocation, Refresh, RefreshConfig};
-use crate::derived;
 use crate::id::{CredentialId, Generation};
 use crate::revocation::{HELD_MAX, Hold, Revocation, RevocationId, Target, Work};
 use crate::version::Feature;
@@ -71,16 +70,9 @@ impl Tx<'_> {
         }
 
         self.drop_unused(&parent.id, 0);
-        let children =
-            derived::children(self.state, &parent.id).map(|child| Credential::clone(child));
-        for mut child in Vec::from_iter(children) {
-            if let Some(refresh) = child
-                .refresh
-                .as_mut()
-                .filter(|refresh| !refresh.health().is_final)
-            {
-                refresh.set_schedule(self.scheduler(refresh).after_change());
-                self.put_credential(child);
+        for child in self.children(&parent.id) {
+            if !child.refresh.iter().any(|r| r.health().is_final) {
+                self.put_scheduled(&child, |s| s.after_change());
             }
         }
     }

@@ -6,7 +6,7 @@
 use super::drop_doubt;
 use crate::apply::Tx;
 use crate::command::{Done, Outcome, Refusal};
-use crate::credential::{Credential, Doubt, LostMint, Refresh, Ticket};
+use crate::credential::{Credential, Doubt, Refresh, Ticket};
 use crate::mint::SealedMint;
 use crate::spent::REFRESH_TOKEN;
 use crate::superseded::Superseded;
@@ -70,11 +70,7 @@ impl Tx<'_> {
         refresh.lost = None;
         refresh.superseded = Some(Box::new(Superseded {
             tickets: Vec::new(),
-            recovered: Some(LostMint {
-                ticket: ticket.id,
-                replica: ticket.owner,
-                at: ticket.granted_at,
-            }),
+            recovered: Some(ticket.lost()),
         }));
 
         // The cluster from which this one was restored may have spent the new token too.

@@ -1,10 +1,7 @@
 //! Read-only queries about connectors and connections, for `apply`, the actors and the gateway.
 //!
-//! A connector and each of its connections are stored as providers with one credential. The
-//! connector's is the *template*, which holds the OAuth app's configuration and is never minted.
-//!
-//! A *reader* is a sandbox or client that asks for a token. A connection is *wanted* if a reader
-//! should cause a mint, because its token is missing or due for replacement.
+//! A connection is *wanted* if a reader should cause a mint, because its token is missing or due for
+//! replacement.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;

@@ -92,10 +92,8 @@ impl Scheduler<'_> {
         };
         schedule.due_at = sooner.unwrap_or(schedule.due_at);
         if is_resumed {
-            let verdict = old
-                .last_mint_at
-                .map_or(Verdict::Pending, |_| Verdict::Fresh);
-            schedule.health = self.health(verdict, "", "");
+            let verdict = old.last_mint_at.map(|_| Verdict::Fresh);
+            schedule.health = self.health(verdict.unwrap_or(Verdict::Pending), "", "");
         }
         Some(schedule)
     }
@@ -126,7 +124,7 @@ impl Scheduler<'_> {
             kind: self.kind_at_level(kind),
             ..self.health(Verdict::NeedsReauthorization, cause, remedy)
         };
-        let mut schedule = self.with_health(match obstacle {
+        let mut schedule = self.due(self.refresh.due_at).with(match obstacle {
             Obstacle::NoLogin => {
                 let remedy = "log in with `evermint provider login`";
                 needs_login(FailureKind::NoLogin, NO_LOGIN, remedy)

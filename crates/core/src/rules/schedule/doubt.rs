@@ -27,7 +27,7 @@ impl Scheduler<'_> {
         let expired = "the mint did not end before its ticket expired";
         let cause = failure.map_or(expired, |failure| &failure.cause);
         let health = if doubt.waits() {
-            let cause = format!("{cause}; {}", doubt.lost());
+            let cause = format!("{cause}; {}", doubt.ticket.lost());
             self.health(Verdict::InDoubt, &cause, &doubt.remedy(failure))
         } else if self.refresh.refused_since().is_some() {
             // A lost response is no evidence against an earlier refusal.
@@ -99,7 +99,7 @@ impl Scheduler<'_> {
         if doubt.waits() {
             return doubt.until;
         }
-        let retry_at = self.exponential_retry_at(credential, failures.max(1), 0);
+        let retry_at = self.exponential(credential, failures.max(1), 0);
         match GraceWindow::after_lost_mint(self.state, self.refresh) {
             Some(window) if self.now <= window.last_start => window.limit(retry_at, self.now),
             Some(_) | None => retry_at,
@@ -107,9 +107,7 @@ impl Scheduler<'_> {
     }
 
     fn retrying(&self, due_at: UnixMs, cause: &str) -> Schedule {
-        Schedule {
-            health: self.health(Verdict::Retrying, cause, ""),
-            ..self.due(due_at)
-        }
+        let health = self.health(Verdict::Retrying, cause, "");
+        self.due(due_at).with(health)
     }
 }

@@ -1,11 +1,10 @@
 //! How the schedule differs while a cluster is at an earlier [feature level](crate::version).
 //!
-//! At the newest level, each `…_at_level` returns its argument, and each question is answered with
-//! yes. The two events here occur only before or during an upgrade.
+//! At the newest level, each `…_at_level` returns its argument, and each check of a feature is
+//! true. The two events here occur only before or during an upgrade.
 
 use std::time::Duration;
 
-use super::failure::Retry;
 use super::{Schedule, Scheduler};
 use crate::backoff::{Backoff, BackoffCause};
 use crate::credential::{Health, Reason, Verdict};
@@ -14,14 +13,8 @@ use crate::time::UnixMs;
 use crate::version::Feature;
 
 impl Scheduler<'_> {
-    pub(super) fn retry_at_level(&self, mut retry: Retry) -> Retry {
-        if !self.state.has(Feature::RetriedRefusals) {
-            return Retry::Fixed;
-        }
-        if let Retry::Refused { is_throttled, .. } = &mut retry {
-            *is_throttled &= self.state.has(Feature::PromptRefusals);
-        }
-        retry
+    pub(super) fn cause_at_level(&self, cause: Option<BackoffCause>) -> Option<BackoffCause> {
+        cause.filter(|_| self.state.has(Feature::RetriedRefusals))
     }
 
     pub(super) fn key_pause_at_level(&self, pause: Option<Duration>) -> Option<Duration> {
@@ -37,11 +30,12 @@ impl Scheduler<'_> {
         self.state.has(Feature::DoubtRecovery)
     }
 
-    pub(super) fn marks_requests(&self) -> bool {
-        self.state.has(Feature::FairQueues)
+    /// Whether a requested mint goes ahead of keep-alives, which only connections have.
+    pub(super) fn is_wanted_on_request(&self) -> bool {
+        self.refresh.connector().is_some() && self.state.has(Feature::FairQueues)
     }
 
-    pub(super) fn announces_refusals(&self) -> bool {
+    pub(super) fn has_prompt_refusals(&self) -> bool {
         self.state.has(Feature::PromptRefusals)
     }
 
@@ -55,8 +49,7 @@ impl Scheduler<'_> {
 
     /// Below level 5, a change that the issuer refused was undone, with the time and the status.
     pub(crate) fn after_undo(&self, due: (UnixMs, Reason), health: Health) -> Schedule {
-        let schedule = self.after_refused_test(due);
-        Schedule { health, ..schedule }
+        self.after_refused_test(due).with(health)
     }
 
     /// The cluster has reached level 6, and retries what a refusal has stopped if that is safe.

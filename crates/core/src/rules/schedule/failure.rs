@@ -1,60 +1,48 @@
 //! The schedule after a failed mint. [`crate::backoff`] explains which refusals are retried.
 
+use std::time::Duration;
+
 use super::{Schedule, Scheduler};
-use crate::backoff::{Backoff, BackoffCause, retry_after_refusal};
+use crate::backoff::{Backoff, BackoffCause};
 use crate::credential::{Credential, Health, Reason, Verdict};
 use crate::doubt::{GraceWindow, postponement_end, served};
 use crate::legacy_causes::failure_kind;
-use crate::mint::{Failure, FailureClass, FailureKind};
-use crate::refresh::{self, RETRY_AFTER_MAX_MS, URGENT_RETRY_MS, refusal_floor_ms};
-use crate::time::UnixMs;
+use crate::mint::FailureClass::{self, *};
+use crate::mint::{Failure, FailureKind};
+use crate::refresh::{RETRY_AFTER_MAX_MS, URGENT_RETRY_MS, jitter, refusal_floor_ms, retry_at};
+use crate::time::{UnixMs, millis};
 
+/// The longest pause between two retries of refused material that nobody reads.
+const REFUSAL_PAUSE_MAX: Duration = Duration::from_secs(86_400);
+/// How long a refused client or request is retried if its material is not safe to retry for good.
+/// Entra refuses new client secrets for up to two minutes, and good ones now and then.
+const REFUSAL_CONFIRMATION: Duration = Duration::from_secs(600);
+/// The limit of the pauses after failed runs of a key's command, unless its interval is longer.
+const KEY_PAUSE_MAX: Duration = Duration::from_secs(6 * 3_600);
 /// The defaults of a replica's circuit breaker: the failures that open it, and its longest pause in
 /// multiples of the backoff base.
 const BREAKER_FAILURES: u32 = 5;
 const BREAKER_PAUSE_MAX: u64 = 30;
-
-/// The ways in which a failed mint is retried.
-#[derive(Clone, Copy)]
-pub(super) enum Retry {
-    /// With exponential backoff, unless the status stops the mints. Readers cannot shorten it.
-    Fixed,
-    /// With exponential backoff, which a reader without a token can shorten.
-    Outage(BackoffCause),
-    /// Ever more rarely while nobody reads, because the material has been refused since then.
-    Refused { since: UnixMs, is_throttled: bool },
-}
 
 impl Scheduler<'_> {
     /// A mint has failed, and has not used up its material.
     pub(crate) fn after_failure(&self, credential: &Credential, failure: &Failure) -> Schedule {
         let failures = self.refresh.failures.saturating_add(1);
         let usual_at = self.usual_retry_at(credential, failure, failures);
-        let retry = self.retry_at_level(self.choose_retry(failure.class));
+        let cause = self.cause_at_level(self.backoff_cause(failure.class));
+        let is_refused = matches!(cause, Some(BackoffCause::Refused { .. }));
 
-        let (retry_at, backoff) = match retry {
-            Retry::Fixed => (usual_at, None),
-            Retry::Outage(cause) => (usual_at, Some(self.backoff(cause, failure, failures))),
-            Retry::Refused {
-                since,
-                is_throttled,
-            } => {
-                let backoff = self.backoff(BackoffCause::Refused { since }, failure, failures);
-                let throttled_until = is_throttled.then_some(usual_at);
-                self.retry_refused(credential, since, backoff, throttled_until)
+        let (retry_at, backoff) = match cause {
+            None => (usual_at, None),
+            Some(BackoffCause::Refused { since }) => {
+                self.retry_refused(credential, failure, since, usual_at)
             }
+            Some(outage) => (usual_at, Some(self.backoff(outage, failure))),
         };
+        let key_pause = self.key_pause_at_level(self.key_pause(credential, failures));
 
-        // A key's command has pauses of its own, because each run may open a dialog.
-        let key_pause = credential.pause_after_failures(&self.refresh.config, failures);
-        let due_at = match self.key_pause_at_level(key_pause) {
-            Some(pause) => self.now + pause,
-            None => retry_at,
-        };
-
-        let is_refused = matches!(retry, Retry::Refused { .. });
         Schedule {
-            due_at,
+            due_at: key_pause.map_or(retry_at, |pause| self.now + pause),
             due_reason: self.unless_rotating(Reason::Retry),
             early_from: self.refresh.early_from,
             failures,
@@ -77,21 +65,19 @@ impl Scheduler<'_> {
         // issuer's grace period.
         let is_timed = refresh.due_reason == Reason::Rotate || refresh.lost.is_some();
 
-        self.due(
-            if refresh.failures > 0 && is_untried_replica && class == FailureClass::Unsent {
-                // The issuer has seen no request, so the next replica need not wait out the backoff.
-                refresh.due_at.min(self.in_ms(settings.backoff_base_ms))
-            } else if refresh.failures >= BREAKER_FAILURES && !class.is_refusal() && !is_timed {
-                // Wait as a single circuit breaker would. Each replica has its own, so an issuer that is
-                // down would otherwise get more requests from a credential that moves (G16).
-                let bases = 2_u64.saturating_pow(refresh.failures - BREAKER_FAILURES + 1);
-                let pause_ms = settings.backoff_base_ms * bases.min(BREAKER_PAUSE_MAX);
-                let pause_end = self.in_ms(pause_ms.min(settings.backoff_cap_ms));
-                refresh.due_at.max(pause_end)
-            } else {
-                refresh.due_at
-            },
-        )
+        if refresh.failures > 0 && is_untried_replica && class == Unsent {
+            // The issuer has seen no request, so the next replica need not wait out the backoff.
+            self.due(refresh.due_at.min(self.in_ms(settings.backoff_base_ms)))
+        } else if refresh.failures >= BREAKER_FAILURES && !class.is_refusal() && !is_timed {
+            // Wait as a single circuit breaker would. Each replica has its own, so an issuer that
+            // is down would otherwise get more requests from a credential that moves (G16).
+            let bases = 2_u64.saturating_pow(refresh.failures - BREAKER_FAILURES + 1);
+            let pause_ms = settings.backoff_base_ms * bases.min(BREAKER_PAUSE_MAX);
+            let pause_end = self.in_ms(pause_ms.min(settings.backoff_cap_ms));
+            self.due(refresh.due_at.max(pause_end))
+        } else {
+            self.due(refresh.due_at)
+        }
     }
 
     /// The mint of a new grant on trial has failed. This is the schedule of that trial.
@@ -103,36 +89,29 @@ impl Scheduler<'_> {
         }
     }
 
-    fn choose_retry(&self, class: FailureClass) -> Retry {
-        let refused = |since| Retry::Refused {
-            since,
-            is_throttled: class == FailureClass::Throttled,
-        };
+    /// The kind of pause that follows. Without one, readers cannot bring the usual retry forward,
+    /// and a refusal stops the mints.
+    fn backoff_cause(&self, class: FailureClass) -> Option<BackoffCause> {
         match (class, self.refresh.refused_since()) {
-            _ if !self.refresh.is_safe_to_retry(class) => Retry::Fixed,
+            _ if !self.refresh.is_safe_to_retry(class) => None,
             // An outage after a refusal must not cause fast retries of all refused grants.
-            (_, Some(since)) => refused(since),
-            (FailureClass::GrantRefused | FailureClass::ConfigRefused, None) => refused(self.now),
-            (FailureClass::Throttled, None) => Retry::Fixed,
-            (_, None) if self.refresh.lost.is_some() => Retry::Fixed,
-            (FailureClass::Unsent, None) => Retry::Outage(BackoffCause::Unreachable),
-            (
-                FailureClass::Transient | FailureClass::Unclear | FailureClass::UnknownRefusal,
-                None,
-            ) => Retry::Outage(BackoffCause::Unavailable),
+            (_, Some(since)) => Some(BackoffCause::Refused { since }),
+            (GrantRefused | ConfigRefused, None) => Some(BackoffCause::Refused { since: self.now }),
+            (Throttled, None) => None,
+            (_, None) if self.refresh.lost.is_some() => None,
+            (Unsent, None) => Some(BackoffCause::Unreachable),
+            (Transient | Unclear | UnknownRefusal, None) => Some(BackoffCause::Unavailable),
         }
     }
 
     /// Exponential backoff, but not before `Retry-After` or the minimum pause after a refusal.
     fn usual_retry_at(&self, credential: &Credential, failure: &Failure, failures: u32) -> UnixMs {
         let floor_ms = match failure.class {
-            FailureClass::UnknownRefusal | FailureClass::ConfigRefused => {
-                refusal_floor_ms(&self.state.settings(), failures)
-            }
+            UnknownRefusal | ConfigRefused => refusal_floor_ms(&self.state.settings(), failures),
             _ => 0,
         };
         let floor_ms = floor_ms.max(failure.retry_after_ms.unwrap_or(0));
-        let retry_at = self.exponential_retry_at(credential, failures, floor_ms);
+        let retry_at = self.exponential(credential, failures, floor_ms);
 
         // After a lost mint, the retry has to fit into the issuer's grace period. If that is over,
         // it is put off until the current token has to be replaced.
@@ -144,20 +123,22 @@ impl Scheduler<'_> {
         }
     }
 
-    pub(super) fn exponential_retry_at(
-        &self,
-        of: &Credential,
-        failures: u32,
-        floor_ms: u64,
-    ) -> UnixMs {
-        let (settings, attempt, token) = (self.state.settings(), of.attempt.0, served(of));
-        refresh::retry_at(
-            &settings, &of.id, attempt, failures, self.now, token, floor_ms,
+    pub(super) fn exponential(&self, of: &Credential, failures: u32, floor_ms: u64) -> UnixMs {
+        let (settings, id, token) = (self.state.settings(), &of.id, served(of));
+        retry_at(
+            &settings,
+            id,
+            of.attempt.0,
+            failures,
+            self.now,
+            token,
+            floor_ms,
         )
     }
 
     /// How far a reader may bring the retry forward. It respects the issuer's `Retry-After`.
-    fn backoff(&self, cause: BackoffCause, failure: &Failure, failures: u32) -> Backoff {
+    fn backoff(&self, cause: BackoffCause, failure: &Failure) -> Backoff {
+        let failures = self.refresh.failures.saturating_add(1);
         let pause_ms = match cause {
             BackoffCause::Unreachable => URGENT_RETRY_MS,
             _ => refusal_floor_ms(&self.state.settings(), failures),
@@ -166,26 +147,35 @@ impl Scheduler<'_> {
         Backoff {
             earliest_retry: self.in_ms(pause_ms.max(retry_after_ms)),
             cause,
-            is_announced: matches!(cause, BackoffCause::Refused { .. })
-                && self.announces_refusals(),
+            is_announced: false,
         }
     }
 
-    /// The retry of refused material if nobody reads it, and the limit for readers.
+    /// The retry of refused material if nobody reads it, and the limit for readers. The pause is as
+    /// long as the refusal has lasted, plus up to a tenth, but ends before a valid token expires.
     fn retry_refused(
         &self,
         credential: &Credential,
+        failure: &Failure,
         since: UnixMs,
-        mut backoff: Backoff,
-        throttled_until: Option<UnixMs>,
+        usual_at: UnixMs,
     ) -> (UnixMs, Option<Backoff>) {
-        let mut retry_at = retry_after_refusal(credential, since, backoff.earliest_retry, self.now);
+        let mut backoff = self.backoff(BackoffCause::Refused { since }, failure);
+        backoff.is_announced = self.has_prompt_refusals();
+
+        let pause_ms = millis(self.now.since(since).min(REFUSAL_PAUSE_MAX));
+        let salt = ("refusal", credential.attempt.0);
+        let mut retry_at = self.in_ms(pause_ms + jitter(&credential.id, salt, pause_ms / 10));
+        if let Some(token) = served(credential).filter(|token| self.now < token.expires_at) {
+            retry_at = retry_at.min(token.mandatory_from());
+        }
+        retry_at = retry_at.max(backoff.earliest_retry);
 
         // Readers do not shorten the pause of a rate limit. That pause ends at the backoff cap, so
         // that one 429 does not keep a repaired grant from its readers for a day.
-        if let Some(until) = throttled_until {
+        if failure.class == Throttled && self.has_prompt_refusals() {
             let cap = self.in_ms(self.state.settings().backoff_cap_ms);
-            retry_at = retry_at.max(until);
+            retry_at = retry_at.max(usual_at);
             backoff.earliest_retry = backoff.earliest_retry.max(retry_at.min(cap));
         }
 
@@ -196,34 +186,36 @@ impl Scheduler<'_> {
         (retry_at, Some(backoff))
     }
 
+    /// The pause after a failed run of a key's command, while a key without an expiry is served. It
+    /// begins at the interval and doubles with each failure, because each run may open a dialog.
+    fn key_pause(&self, credential: &Credential, failures: u32) -> Option<Duration> {
+        let interval = self.refresh.config.key_interval()?;
+        let pause = interval.saturating_mul(2_u32.saturating_pow(failures - 1));
+        let is_served = credential.value.as_ref()?.expires_at.is_none();
+        is_served.then(|| pause.min(KEY_PAUSE_MAX.max(interval)))
+    }
+
     /// The status of refused material that is retried. An outage does not hide the refusal.
     fn health_while_refused(&self, credential: &Credential, failure: &Failure) -> Health {
-        use FailureClass::{ConfigRefused, GrantRefused};
         if !matches!(failure.class, GrantRefused | ConfigRefused) {
             return self.refresh.health.clone();
         }
 
-        let health = self.diagnose(credential, failure);
-        Health {
-            since: self.verdict_since(health.verdict),
-            is_final: false,
-            ..health
-        }
+        let mut health = self.diagnose(credential, failure);
+        health.since = self.verdict_since(health.verdict);
+        health.is_final = false;
+        health
     }
 
     /// The status after a failure. A refusal stops the mints until an operator acts.
     fn diagnose(&self, credential: &Credential, failure: &Failure) -> Health {
+        let Failure { cause, remedy, .. } = failure;
         let health = match failure.class {
-            FailureClass::GrantRefused => self.diagnose_grant(failure),
-            FailureClass::ConfigRefused => self.diagnose_configuration(credential, failure),
-            FailureClass::Throttled => {
-                self.health(Verdict::Throttled, &failure.cause, &failure.remedy)
-            }
-            FailureClass::Unsent
-            | FailureClass::Transient
-            | FailureClass::Unclear
-            | FailureClass::UnknownRefusal => {
-                self.health(Verdict::Retrying, &failure.cause, &failure.remedy)
+            GrantRefused => self.diagnose_grant(failure),
+            ConfigRefused => self.diagnose_configuration(credential, failure),
+            Throttled => self.health(Verdict::Throttled, cause, remedy),
+            Unsent | Transient | Unclear | UnknownRefusal => {
+                self.health(Verdict::Retrying, cause, remedy)
             }
         };
         let kind = self.kind_at_level(failure.kind);
@@ -262,7 +254,7 @@ impl Scheduler<'_> {
 
         // The mints stop when the refusal has persisted and no valid token is left.
         let is_served = served(credential).is_some_and(|token| token.expires_at > self.now);
-        health.is_final = health.since + refresh::REFUSAL_CONFIRMATION <= self.now && !is_served;
+        health.is_final = health.since + REFUSAL_CONFIRMATION <= self.now && !is_served;
         health
     }
 

@@ -38,6 +38,12 @@ pub(crate) struct Schedule {
     backoff: Option<Backoff>,
 }
 
+impl Schedule {
+    fn with(self, health: Health) -> Self {
+        Self { health, ..self }
+    }
+}
+
 /// What the events of one refresh are decided from.
 pub(crate) struct Scheduler<'a> {
     state: &'a State,
@@ -73,25 +79,12 @@ impl<'a> Scheduler<'a> {
         self.due_for(due_at, self.refresh.due_reason)
     }
 
-    /// The stored schedule with another status.
-    fn with_health(&self, health: Health) -> Schedule {
-        Schedule {
-            health,
-            ..self.due(self.refresh.due_at)
-        }
-    }
-
     /// `reason`, unless an operator's rotation is still open: only a new ticket fulfils that.
     fn unless_rotating(&self, reason: Reason) -> Reason {
         match self.refresh.due_reason {
             Reason::Rotate => Reason::Rotate,
             _ => reason,
         }
-    }
-
-    /// Whether a requested mint goes ahead of keep-alives, which only connections have.
-    fn is_wanted_on_request(&self) -> bool {
-        self.refresh.connector().is_some() && self.marks_requests()
     }
 
     fn in_ms(&self, delay_ms: u64) -> UnixMs {

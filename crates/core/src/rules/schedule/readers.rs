@@ -1,9 +1,14 @@
-//! The schedule after the request of a *reader*: a sandbox or client that asks for the token.
+//! The schedule after the request of a [reader](crate::credential).
+
+use std::time::Duration;
 
 use super::{Schedule, Scheduler};
 use crate::credential::{Credential, Early, Reason};
-use crate::refresh::early_gap;
+use crate::doubt::served;
 use crate::refused_key::{KeyRefusal, PAUSE_MAX, RUN_BURST, RUN_GAP};
+
+/// The least time between two mints that readers request.
+const EARLY_GAP_MIN: Duration = Duration::from_secs(60);
 
 impl Scheduler<'_> {
     /// A reader needs a token of a connection, or of a credential whose last mint has failed.
@@ -32,10 +37,10 @@ impl Scheduler<'_> {
 
     /// A reader has asked for a replacement, and [may do so](Credential::check_early_mint).
     pub(crate) fn after_early_request(&self, credential: &Credential, early: Early) -> Schedule {
-        let value = credential.value.as_ref();
-        let lifetime = value.and_then(|v| Some(v.expires_at?.since(v.issued_at)));
+        // A malicious sandbox can cause at most four mints per lifetime.
+        let lifetime = served(credential).map(|token| token.expires_at.since(token.issued_at));
         Schedule {
-            early_from: self.now + early_gap(lifetime),
+            early_from: self.now + EARLY_GAP_MIN.max(lifetime.unwrap_or_default() / 4),
             is_wanted: self.is_wanted_on_request(),
             ..self.due_for(self.now, early.into())
         }

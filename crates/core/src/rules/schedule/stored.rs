@@ -119,7 +119,9 @@ impl Refresh {
     }
 
     /// Takes over the limits and the history that must outlast the `old` refresh.
-    pub(crate) fn inherit(&mut self, old: &Self) {
+    pub(crate) fn inherit(&mut self, old: Option<&Self>) {
+        let Some(old) = old else { return };
+        self.last_mint_at = old.last_mint_at;
         self.early_from = old.early_from;
         self.unrecorded = old.unrecorded;
         self.spent = old.spent.as_ref().map(|spent| spent.inherited());

@@ -6,7 +6,7 @@ use super::{Schedule, Scheduler};
 use crate::credential::{Credential, Reason, Refresh, Ticket, Verdict};
 use crate::doubt::due_after_ms;
 use crate::mint::SealedMint;
-use crate::refresh::{LIFETIME_MAX_MS, keep_alive_after_ms};
+use crate::refresh::{LIFETIME_MAX_MS, jitter};
 use crate::time::{UnixMs, millis};
 
 impl Refresh {
@@ -74,10 +74,8 @@ impl Scheduler<'_> {
     pub(crate) fn after_push(&self, credential: &Credential) -> Schedule {
         let expires_at = credential.value.as_ref().and_then(|value| value.expires_at);
         let left = expires_at.map_or(Duration::ZERO, |end| end.since(self.now));
-        Schedule {
-            health: self.health(Verdict::Fresh, "", ""),
-            ..self.after_given_expiry(credential, left)
-        }
+        let health = self.health(Verdict::Fresh, "", "");
+        self.after_given_expiry(credential, left).with(health)
     }
 
     /// An operator has confirmed the current value by saying how long it is still valid.
@@ -88,7 +86,8 @@ impl Scheduler<'_> {
 
     /// A user has stored an API key, which is never minted.
     pub(crate) fn after_user_key(&self) -> Schedule {
-        self.with_health(self.health(Verdict::Fresh, "", ""))
+        let health = self.health(Verdict::Fresh, "", "");
+        self.due(self.refresh.due_at).with(health)
     }
 
     /// A user's grant was imported. It is not minted until it is read, or needs a keep-alive.
@@ -115,7 +114,7 @@ impl Scheduler<'_> {
 
     /// When a refresh token that was last used at `used_at` needs a keep-alive: after the
     /// connector's interval, or after three quarters of the token's remaining lifetime if that is
-    /// shorter and mints extend it.
+    /// shorter and mints extend it. A jitter takes off up to a tenth.
     pub(super) fn keep_alive_at(&self, credential: &Credential, used_at: UnixMs) -> UnixMs {
         let id = self.refresh.connector();
         let connector = id.and_then(|id| self.state.providers.get(&id)?.connector.as_ref());
@@ -128,8 +127,9 @@ impl Scheduler<'_> {
             .map(|expiry| millis(expiry.at.since(date)) / 4 * 3)
             .fold(interval_ms, u64::min);
 
-        let after = keep_alive_after_ms(&credential.id, credential.generation, shortest_ms);
-        used_at + Duration::from_millis(after)
+        let salt = ("keep-alive", credential.generation.0);
+        let jitter_ms = jitter(&credential.id, salt, shortest_ms / 10);
+        used_at + Duration::from_millis(shortest_ms - jitter_ms)
     }
 
     fn due_after_ms(&self, credential: &Credential, lifetime_ms: u64) -> u64 {
