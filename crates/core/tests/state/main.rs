@@ -31,6 +31,7 @@ mod refusals;
 mod restart;
 mod revocation;
 mod sandbox_index;
+mod schedule;
 mod secrets;
 mod support;
 mod webhooks;
