@@ -27,6 +27,9 @@ use super::membership::{self, Membership};
 use super::store::{Contexts, StoredContext};
 use crate::common::gateways::{ClientArgs, Conflict};
 
+/// An agent's credential that has no option, so that `GivenOptions` does not know it.
+const SANDBOX_TOKEN: &str = "EVERMINT_SANDBOX_TOKEN";
+
 impl ClientArgs {
     /// Completes the options from the named or the current context, and drops credentials of other
     /// clusters.
@@ -119,6 +122,7 @@ impl ClientArgs {
         ];
         let lends_credentials = current.has_credentials()
             && given.credentials().next().is_none()
+            && std::env::var_os(SANDBOX_TOKEN).is_none()
             && files.into_iter().flatten().all(is_readable);
         lends_credentials.then(|| (name.clone(), current.clone()))
     }

@@ -38,6 +38,22 @@ async fn a_context_supplies_the_login_but_not_to_a_gateway_that_it_does_not_list
     assert_eq!(me["caller"]["roles"], json!({"*": "admin"}));
 
     assert_eq!(json(&format!("whoami --gateway {}", env.url)), me);
+
+    // A sandbox's token is a login of its own, and its sandbox stays in the workspace `default`.
+    let mut sandbox = program();
+    sandbox
+        .env("XDG_CONFIG_HOME", env.path())
+        .env("EVERMINT_SANDBOX_TOKEN", "made-up");
+    let own = run_with_input(
+        sandbox.args(["whoami", "-o=json", "--gateway", &env.url]),
+        "",
+    );
+    let own: Value = serde_json::from_str(&own.out).unwrap();
+    assert_eq!(
+        [&own["context"], &own["workspace"]],
+        [&Value::Null, &json!("default")]
+    );
+
     let given = format!(
         "whoami --gateway {}",
         env.url.replace("127.0.0.1", "localhost")
