@@ -224,7 +224,8 @@ def test_repeated_commands_replace_only_the_certificates(cluster):
     serials = {host: serial(host) for host in "abc"}
 
     # The second time, the folder has no secrets.
-    cluster.paste(SET_UP + "ssh a sudo sh a/install --new-cluster")
+    output = cluster.paste(SET_UP + "ssh a sudo sh a/install --new-cluster")
+    assert (output.count("installed the certificate"), output.count("kept the certificate")) == (3, 1)
 
     for host in "abc":
         assert cluster.hosts.run(host, f"{STATE}; {process}") == before[host]

@@ -89,10 +89,16 @@ pub struct ClusterStatusArgs {
 #[derive(Args, Debug)]
 pub struct RemoveArgs {
     /// The replica's id.
+    #[arg(value_parser = replica_id)]
     replica: u64,
     /// Do not ask for confirmation.
     #[arg(long, short = 'y')]
     yes: bool,
+}
+
+fn replica_id(text: &str) -> Result<u64, &'static str> {
+    text.parse()
+        .map_err(|_| "expected the number in the column REPLICA of the cluster's status")
 }
 
 impl ClusterCommand {

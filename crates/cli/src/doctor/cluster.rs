@@ -259,6 +259,11 @@ fn check_quorum(
             "this is normal shortly after a start or an election; if it lasts, check its log"
         } else if !replica.problem.is_empty() {
             "see \"An impaired replica\" in docs/guides/troubleshooting.md"
+        } else if replica.health() == v1::Health::Lost && status.tolerated_failures.is_some() {
+            &format!(
+                "check its log, its disk and its network; if it is gone for good, remove it with {}",
+                hint!("cluster remove REPLICA")
+            )
         } else {
             "check its log, its disk and its network"
         };

@@ -129,6 +129,7 @@ fn both_spellings_of_a_command_are_understood() {
 
 #[test]
 fn invalid_input_is_refused_with_the_expected_form() {
+    refused("cluster remove c", "the column REPLICA");
     for (line, named) in [
         ("provider create --type t", "NAME"),
         ("provider create a --name b --type t", "cannot be used with"),

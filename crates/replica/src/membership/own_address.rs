@@ -89,6 +89,6 @@ fn other_member(
 fn taken(me: &str, address: &str, other: ReplicaId) -> Error {
     Error::Config(format!(
         "{me} advertises {address}, which is the peer address of replica {other}; give each \
-         replica its own address in --peer-advertise"
+         replica its own address in --peer-advertise (peer.advertise), and check api.advertise too"
     ))
 }

@@ -118,6 +118,8 @@ install_files() {
         put api.key $etc/api.key 600 evermint
         put api.crt $etc/api.crt 644 evermint
         echo "installed the certificate for $own"
+    else
+        echo "kept the certificate, because this folder was installed before; to renew it, $again"
     fi
     if [ -e join-token ]; then put join-token $etc/join-token 600 evermint && rm join-token; fi
 }

@@ -124,6 +124,11 @@ impl PrepareArgs {
 
         if self.config.is_some() {
             directory.write(SETTINGS, &settings_text)?;
+            if is_running {
+                note(
+                    "hosts that are already installed keep their settings; edit /etc/evermint/evermint.toml there",
+                );
+            }
         }
         if !self.names.is_empty() {
             let lines = String::from_iter(names.iter().map(|name| format!("{name}\n")));
