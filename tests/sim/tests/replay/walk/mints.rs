@@ -21,6 +21,7 @@ pub(super) const MAKERS: &[Maker] = &[|walk| match walk.rng.below(100) {
     7..=11 => continue_revocation(walk),
     12 => fail_in_a_row(walk),
     13 | 14 => change_while_narrowed(walk),
+    15 => report_key_in_a_row(walk),
     _ => continue_mint(walk),
 }];
 
@@ -67,6 +68,28 @@ fn change_while_narrowed(walk: &mut Walk<'_>) -> Option<Command> {
         for _ in 0..4 {
             walk.make(continue_mint);
         }
+    }
+    None
+}
+
+/// An API refuses and accepts a key again and again, and its command prints no other.
+fn report_key_in_a_row(walk: &mut Walk<'_>) -> Option<Command> {
+    let mut credentials = walk.state().credentials.values();
+    walk.focus = Some(credentials.find(|c| c.has_key_command())?.id.clone());
+
+    for _ in 0..30 {
+        walk.now.0 += walk.rng.range(0, 120_000);
+        walk.make(readers::report_key);
+
+        let now = walk.now;
+        walk.make(start_mint);
+        walk.now = now;
+
+        let holder = walk.focused()?;
+        let ticket = holder.ticket()?;
+        let mut mint = response(walk, &holder, ticket);
+        (mint.is_unchanged, mint.lifetime_ms) = (true, None);
+        walk.propose(mint.commit(holder.id.clone(), ticket.id));
     }
     None
 }

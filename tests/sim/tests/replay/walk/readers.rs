@@ -97,7 +97,7 @@ fn mint_early(walk: &mut Walk<'_>) -> Option<Command> {
     Some(command)
 }
 
-fn report_key(walk: &mut Walk<'_>) -> Option<Command> {
+pub(super) fn report_key(walk: &mut Walk<'_>) -> Option<Command> {
     let keys = walk.state().credentials.values().filter(|c| c.is_key());
     let other = walk.choose(keys.cloned().collect());
     let credential = walk.focused().filter(|c| c.is_key()).or(other)?;
