@@ -339,6 +339,12 @@ impl Builder {
             base: self.timing.backoff_base,
             cap: self.timing.backoff_cap,
         };
+        // Only these attempts tell a shared agent that a replica is back, and its sandboxes may all
+        // be short-lived.
+        let first_failback = match self.pool {
+            Some(_) => self.timing.failback.min(self.timing.attempt),
+            None => self.timing.failback,
+        };
         let driver = Driver {
             sandbox: self.sandbox,
             workspace: self.workspace,
@@ -349,7 +355,7 @@ impl Builder {
             cache: NewestBundle::default(),
             placeholders: Arc::default(),
             endpoints: Endpoints::new(backoff, preferred, jitter()),
-            next_failback: Instant::now() + self.timing.failback,
+            next_failback: Instant::now() + first_failback,
             scheduler: Scheduler::new(self.timing.clone(), jitter()),
             login_changes: self
                 .login_changes

@@ -33,7 +33,7 @@ impl ClusterCommand {
             Self::Running(command) => command.run(client).await,
             Self::Init(args) => recovery::init(*args, client.output).await,
             Self::Restore(args) => recovery::restore(*args, client.output).await,
-            Self::Recover(args) => recovery::recover(*args, client.output).await,
+            Self::Recover(args) => Box::pin(recovery::recover(*args, client.output)).await,
         }
     }
 }

@@ -216,7 +216,7 @@ impl Services<'_> {
             self.node.clone(),
             self.settings.clone(),
             self.api_metrics.clone(),
-            config::connections_max(&self.settings),
+            config::connections_max(self.settings),
             export,
         ));
         parts.until_stop("the monitor", Arc::clone(&monitor), Monitor::run);
