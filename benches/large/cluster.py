@@ -4,6 +4,7 @@ import asyncio
 import os
 import re
 import signal
+import ssl
 import subprocess
 import time
 from collections.abc import Awaitable, Callable
@@ -11,12 +12,14 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, TypeVar
 
-from .http import request, request_json
+from .http import TLS_PORTS, request, request_json
 
 T = TypeVar("T")
 
 FIRST_PORT = 27100
 WAIT_SECONDS = 600
+# The chart makes one backup per day. This interval puts one into most periods of a run.
+BACKUP_EVERY = "3m"
 
 
 async def wait_for(what: str, probe: Callable[[], Awaitable[T | None]]) -> T:
@@ -82,17 +85,46 @@ class Cluster:
         self.replicas = [Replica(number) for number in range(3)]
         self.variables = {"HOME": str(directory), "PATH": os.environ["PATH"]}
 
+    def use_chart_settings(self) -> None:
+        """Turns on TLS for the API, and scheduled backups."""
+        new_certificate = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2"
+        for options in (
+            "-subj /CN=ca -keyout ca.key -out ca.crt -addext keyUsage=keyCertSign",
+            """-subj /CN=api -keyout api.key -out api.crt -CA ca.crt -CAkey ca.key
+               -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE""",
+        ):
+            subprocess.run(f"{new_certificate} {options}".split(), cwd=self.directory, check=True, capture_output=True)
+        context = ssl.create_default_context(cafile=self.directory / "ca.crt")
+        TLS_PORTS.update({replica.api: context for replica in self.replicas})
+        self.variables["EVERMINT_TLS_CA"] = "ca.crt"
+
+        (self.directory / "backups").mkdir()
+        backups = f"--backup-directory backups --backup-every {BACKUP_EVERY} --backup-keep 1"
+        self.options = [*f"--api-tls-cert api.crt --api-tls-key api.key {backups}".split(), *self.options]
+
+    def cpu_seconds(self) -> float:
+        return sum(replica.cpu_seconds() for replica in self.replicas)
+
+    def client_variables(self) -> dict[str, str]:
+        urls = (f"{'https' if replica.api in TLS_PORTS else 'http'}://127.0.0.1:{replica.api}" for replica in self.serving())
+        gateways = ",".join(urls)
+        return self.variables | ({"EVERMINT_GATEWAY": gateways} if gateways else {})
+
+    def spawn_client(self, name: str, words: list[str]) -> subprocess.Popen[bytes]:
+        """Starts a command of the program that keeps running. The caller has to end it."""
+        with (self.directory / f"{name}.log").open("a") as log:
+            return subprocess.Popen([self.program, *words], cwd=self.directory, env=self.client_variables(), stdout=log, stderr=log)
+
     def serving(self) -> list[Replica]:
         return [replica for replica in self.replicas if replica.is_serving]
 
     async def run(self, *words: str, expected_code: int = 0) -> str:
         """Runs a command of the program, and returns its output."""
-        gateways = ",".join(f"http://127.0.0.1:{replica.api}" for replica in self.serving())
         process = await asyncio.create_subprocess_exec(
             self.program,
             *words,
             cwd=self.directory,
-            env=self.variables | ({"EVERMINT_GATEWAY": gateways} if gateways else {}),
+            env=self.client_variables(),
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,

@@ -3,8 +3,16 @@
 import asyncio
 import json
 import re
+import ssl
 from contextlib import closing
 from typing import Any
+
+# The ports that use TLS, each with the CA of its certificate.
+TLS_PORTS: dict[int, ssl.SSLContext] = {}
+
+
+async def connect(port: int, source: str = "127.0.0.1") -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+    return await asyncio.open_connection("127.0.0.1", port, local_addr=(source, 0), ssl=TLS_PORTS.get(port))
 
 
 async def read_message(reader: asyncio.StreamReader) -> tuple[bytes, bytes]:
@@ -18,12 +26,14 @@ def status_of(head: bytes) -> int:
     return int(head.split(maxsplit=2)[1])
 
 
-async def request(port: int, path: str, body: object = None) -> bytes:
+async def request(port: int, path: str, body: object = None, bearer: str = "") -> bytes:
     """Sends one request on a new connection. Raises `OSError` unless it succeeds."""
     text = json.dumps(body) if body else ""
-    reader, writer = await asyncio.open_connection("127.0.0.1", port)
+    reader, writer = await connect(port)
     with closing(writer):
         headers = f"host: 127.0.0.1:{port}\r\ncontent-type: application/json\r\ncontent-length: {len(text)}"
+        if bearer:
+            headers += f"\r\nauthorization: Bearer {bearer}"
         writer.write(f"{'POST' if body else 'GET'} {path} HTTP/1.1\r\n{headers}\r\n\r\n{text}".encode())
         try:
             head, response = await read_message(reader)

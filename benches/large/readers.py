@@ -8,7 +8,7 @@ from collections.abc import Callable, Coroutine
 from dataclasses import dataclass, field
 
 from .cluster import Cluster, Replica
-from .http import read_message, status_of
+from .http import connect, read_message, status_of
 from .issuer import Issuer, parse_access_token
 
 CONNECTOR = "calendar"
@@ -107,8 +107,8 @@ class Readers:
         writer = None
         try:
             # A replica limits the connections from one address, so eight stand for the app's servers.
-            source = (f"127.0.0.{random.randint(2, 9)}", 0)
-            reader, writer = pool.pop() if pool else await asyncio.open_connection("127.0.0.1", replica.api, local_addr=source)
+            source = f"127.0.0.{random.randint(2, 9)}"
+            reader, writer = pool.pop() if pool else await connect(replica.api, source)
             headers = f"host: 127.0.0.1:{replica.api}\r\nauthorization: Basic {self.basic_login}"
             writer.write(f"GET /v1/token/{CONNECTOR}?user={user_id(user)} HTTP/1.1\r\n{headers}\r\n\r\n".encode())
             response = await asyncio.wait_for(read_message(reader), READ_TIMEOUT_SECONDS)

@@ -1,0 +1,193 @@
+"""Sandboxes behind shared agents that log in with an identity token, and the events that reach all of them at once."""
+
+import asyncio
+import re
+import signal
+import subprocess
+import time
+from collections.abc import Awaitable, Callable, Iterable
+from functools import partial
+from typing import TypeVar
+
+from . import identity
+from .cluster import Cluster, Replica, wait_for
+from .http import request, request_json
+
+T = TypeVar("T")
+
+FIRST_AGENT_PORT = 27200
+AGENTS = 2
+DAY_SECONDS = 86_400
+PARALLEL_REQUESTS = 16
+# How long an agent has the next token before the previous one ends. The kubelet leaves it twelve minutes.
+OVERLAP_SECONDS = 10
+# An agent notices a frozen replica within five seconds.
+DETECTION_SECONDS = 10
+# The longest wait for a deletion to take effect, and for watches to return.
+PATIENCE_SECONDS = 90
+
+
+async def in_parallel(work: Callable[[T], Awaitable[object]], items: Iterable[T]) -> None:
+    remaining = iter(items)
+
+    async def worker() -> None:
+        for item in remaining:
+            await work(item)
+
+    await asyncio.gather(*(worker() for _ in range(PARALLEL_REQUESTS)))
+
+
+async def seconds_until(condition: Callable[[], Awaitable[bool]]) -> float:
+    """Gives up after `PATIENCE_SECONDS`."""
+    began = time.monotonic()
+    while time.monotonic() < began + PATIENCE_SECONDS and not await condition():
+        await asyncio.sleep(0.1)
+    return time.monotonic() - began
+
+
+class Fleet:
+    def __init__(self, cluster: Cluster) -> None:
+        self.cluster = cluster
+        self.issuer = identity.IdentityIssuer(cluster.directory)
+        self.agents: list[subprocess.Popen[bytes]] = []
+        # The secrets of the running sandboxes, by their numbers.
+        self.secrets: dict[int, str] = {}
+        self.registered = 0
+        self.keys_server: asyncio.Server | None = None
+        self.first_calls_seconds = 0.0
+
+    async def start(self, running: int, idle: int) -> dict[str, float]:
+        """Creates the sandboxes, and lets the running ones make their first calls."""
+        self.keys_server = await self.issuer.listen()
+        self.issuer.replace_token(time.time() + DAY_SECONDS)
+        for command in (
+            "agent init",
+            "provider create keyed --type openai --credential OPENAI_API_KEY=made-up",
+            "inference set --provider keyed --model any --no-check",
+            f"client create agents --agent --issuer {identity.URL} --audience {identity.AUDIENCE} --claim sub={identity.SUBJECT}",
+        ):
+            await self.cluster.run(*command.split())
+        await in_parallel(lambda _: self.register(), range(idle))
+        await self.add_running(running)
+        await self.restart_agents()
+
+        cpu_seconds, began = -self.cluster.cpu_seconds(), time.monotonic()
+        figures = await self.call_each(self.secrets)
+        self.first_calls_seconds = time.monotonic() - began
+        cpu_seconds += self.cluster.cpu_seconds()
+        return figures | {"CPU ms of the replicas per call": cpu_seconds * 1000 / running}
+
+    async def register(self) -> int:
+        number, self.registered = self.registered, self.registered + 1
+        sandbox = {"name": f"task-{number}", "providers": ["keyed"], "ttl_ms": DAY_SECONDS * 1000}
+        await request(self.cluster.serving()[0].api, "/v1/sandboxes", sandbox)
+        return number
+
+    async def add_running(self, count: int) -> list[int]:
+        numbers = []
+
+        async def add(_: int) -> None:
+            number = await self.register()
+            path = f"/v1/sandboxes/task-{number}/secret"
+            self.secrets[number] = (await request_json(self.cluster.serving()[0].api, path, {"workspace": "default"}))["secret"]
+            numbers.append(number)
+
+        await in_parallel(add, range(count))
+        return numbers
+
+    async def restart_agents(self) -> None:
+        self.close()
+        self.agents = []
+        for number in range(AGENTS):
+            port = FIRST_AGENT_PORT + 10 * number
+            command = f"""agent serve --all-sandboxes --listen 127.0.0.1:{port} --local-listen 127.0.0.1:{port + 1}
+                --ca-file evermint-agent/ca.pem --state-dir agent-{number} --identity-token-file {self.issuer.token_file.name}"""
+            self.agents.append(self.cluster.spawn_client(f"agent-{number}", command.split()))
+            await wait_for(f"agent {number}", partial(request, port + 1, "/readyz"))
+
+    async def call(self, number: int) -> bool:
+        """Whether the sandbox can list its models. The agent answers that itself, so no API is needed."""
+        try:
+            await request(FIRST_AGENT_PORT + 10 * (number % AGENTS), "/v1/models", bearer=self.secrets[number])
+        except OSError:
+            return False
+        return True
+
+    async def call_each(self, numbers: Iterable[int]) -> dict[str, float]:
+        figures = {"failed calls": 0.0, "longest call, seconds": 0.0}
+
+        async def call(number: int) -> None:
+            began = time.monotonic()
+            has_succeeded = await self.call(number)
+            figures["failed calls"] += not has_succeeded
+            figures["longest call, seconds"] = max(figures["longest call, seconds"], time.monotonic() - began)
+
+        await in_parallel(call, numbers)
+        return figures
+
+    async def seconds_to_cut_off(self) -> float:
+        """Deletes a running sandbox, and returns for how long it can still call."""
+        number = max(self.secrets)
+        await self.cluster.run("sandbox", "delete", f"task-{number}")
+
+        # The refusal itself can be slow, because the agent checks the secret with each replica.
+        deleted_at = last_call_at = time.monotonic()
+        while last_call_at < deleted_at + PATIENCE_SECONDS and await self.call(number):
+            last_call_at = time.monotonic()
+            await asyncio.sleep(0.1)
+        del self.secrets[number]
+        return last_call_at - deleted_at
+
+    async def expire_login(self, *, hides_next_token: bool = False) -> dict[str, float]:
+        """Lets the token end with which the agents have opened their watches.
+
+        With `hides_next_token`, they cannot open a watch in the moment of the expiry, as if the replicas were overloaded.
+        """
+        end = time.time() + 2 * self.first_calls_seconds + 2 * OVERLAP_SECONDS
+        self.issuer.replace_token(end)
+        await self.restart_agents()
+        await self.call_each(self.secrets)
+
+        self.issuer.replace_token(time.time() + DAY_SECONDS)
+        await asyncio.sleep(end - 2 - time.time())
+        if hides_next_token:
+            self.issuer.token_file.unlink()
+        await asyncio.sleep(3)
+
+        figures = {"seconds for which a deleted sandbox can call": await self.seconds_to_cut_off()}
+        self.issuer.replace_token(time.time() + DAY_SECONDS)
+        return figures | await self.call_each(self.secrets)
+
+    async def freeze_replica(self, new_sandboxes: int) -> dict[str, float]:
+        """Freezes a follower, as if its machine were lost. New sandboxes start meanwhile, and then it comes back."""
+        leader = await self.cluster.healthy_leader()
+        frozen = next(replica for replica in self.cluster.replicas if replica is not leader)
+        assert frozen.process
+        new = await self.add_running(new_sandboxes)
+
+        frozen.is_serving = False
+        frozen.process.send_signal(signal.SIGSTOP)
+        await asyncio.sleep(DETECTION_SECONDS)
+        figures = await self.call_each(new)
+        figures["seconds for which a deleted sandbox can call"] = await self.seconds_to_cut_off()
+
+        async def has_its_share() -> bool:
+            return await watches(frozen) > len(self.secrets) / 5
+
+        # The watches that it had before it froze still count for a moment.
+        frozen.process.send_signal(signal.SIGCONT)
+        frozen.is_serving = True
+        await asyncio.sleep(DETECTION_SECONDS)
+        figures["seconds until it has a fifth of the watches"] = DETECTION_SECONDS + await seconds_until(has_its_share)
+        return figures
+
+    def close(self) -> None:
+        for agent in self.agents:
+            agent.kill()
+            agent.wait()
+
+
+async def watches(replica: Replica) -> float:
+    found = re.search(rb"(?m)^evermint_watch_streams (\S+)", await request(replica.admin, "/metrics"))
+    assert found
+    return float(found[1])

@@ -1,0 +1,55 @@
+"""Checks shared agents through the expiry of their login, and through the loss and the return of a replica.
+
+    PYTHONPATH=benches unshare --net python3 tests/chaos/many_sandboxes.py PROGRAM
+
+The cluster and the agents are those of `benches/large`. The waves are too small to overload a replica, so the agents lose their token
+file in the moment of the expiry, which keeps them from opening a watch just as well.
+"""
+
+import asyncio
+import subprocess
+import sys
+import tempfile
+from contextlib import closing
+from pathlib import Path
+
+from large.cluster import Cluster
+from large.fleet import PATIENCE_SECONDS, Fleet
+
+SANDBOXES = 200
+NEW_SANDBOXES = 40
+# G21
+REVOCATION_SECONDS = 2
+# A request to the frozen replica would wait for three seconds.
+FIRST_CALL_SECONDS = 2.5
+CUT_OFF = "seconds for which a deleted sandbox can call"
+
+
+async def promises(cluster, fleet):
+    await cluster.run("keygen", "--out", "kek")
+    await asyncio.gather(*map(cluster.start, cluster.replicas))
+    await cluster.healthy_leader()
+
+    first = await fleet.start(SANDBOXES, idle=0)
+    frozen = await fleet.freeze_replica(NEW_SANDBOXES)
+    expired = await fleet.expire_login(hides_next_token=True)
+    print(f"first calls: {first}\nfrozen replica: {frozen}\nexpired login: {expired}")
+    return {
+        "no call fails": not any(figures["failed calls"] for figures in (first, frozen, expired)),
+        "new sandboxes do not wait for a lost replica": frozen["longest call, seconds"] < FIRST_CALL_SECONDS,
+        "a deletion takes effect without that replica": frozen[CUT_OFF] < REVOCATION_SECONDS,
+        "watches spread again": frozen["seconds until it has a fifth of the watches"] < PATIENCE_SECONDS,
+        "a deletion takes effect while the login expires": expired[CUT_OFF] < REVOCATION_SECONDS,
+    }
+
+
+subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
+with (
+    tempfile.TemporaryDirectory() as directory,
+    closing(Cluster(Path(sys.argv[1]).resolve(), Path(directory), [])) as cluster,
+    closing(Fleet(cluster)) as fleet,
+):
+    results = asyncio.run(promises(cluster, fleet))
+for promise, is_kept in results.items():
+    print(f"{'ok' if is_kept else 'FAILED'}: {promise}")
+sys.exit(not all(results.values()))
