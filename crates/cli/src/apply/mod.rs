@@ -13,6 +13,7 @@ mod conflicts;
 pub mod export;
 mod files;
 mod format;
+mod local_logins;
 mod prune;
 mod request;
 mod schema;

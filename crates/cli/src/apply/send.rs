@@ -11,6 +11,7 @@ use evermint_proto::v1::resource_result::Action;
 
 use super::conflicts::{self, Results, Room};
 use super::files::{Files, Kind, ObjectName, refusal};
+use super::local_logins;
 use crate::common::context::ClientContext;
 use crate::common::hints;
 use crate::common::prompt::ProgressLine;
@@ -281,12 +282,16 @@ impl<'f> Sender<'f> {
             .flat_map(|(name, result)| result.problems.iter().map(move |p| (*name, p)));
         let messages = problems.map(|(name, problem)| {
             let place = self.files.objects[name].place(&problem.field);
+            let target = hints::target().in_workspace(&name.workspace);
+            let resource = self.files.objects[name].resource();
+            if let Some(explained) = local_logins::explain(&resource, &problem.field, &target) {
+                return format!("{place}: {name}: {explained}");
+            }
+
             // A problem without a field can quote an issuer.
             let message = match problem.field.as_str() {
                 "" => problem.message.clone(),
-                _ => hints::target()
-                    .in_workspace(&name.workspace)
-                    .complete(&problem.message),
+                _ => target.complete(&problem.message),
             };
             let problem = format!("{} {message}", problem.field);
             format!("{place}: {name}: {}", problem.trim_start())

@@ -14,7 +14,7 @@ use evermint_minter::CommandLine;
 use crate::personal::ReplicaDirectory;
 
 /// How the names of the commands from `--from-command` begin.
-pub(super) const KEY_PREFIX: &str = "key-";
+pub(crate) const KEY_PREFIX: &str = "key-";
 
 /// How much of a script is searched for paths, in bytes.
 const SCRIPT_MAX: u64 = 4 << 10;
@@ -41,6 +41,12 @@ pub(super) fn save(
     write_durably(&directory, &format!("{name}.json"), &text)
         .with_context(|| format!("cannot write to {}", directory.display()))?;
     Ok(name)
+}
+
+/// The `prefix` with which [`save`] has made this name; `None` if it is the name of another command.
+pub(crate) fn prefix_of(name: &str) -> Option<&str> {
+    let (prefix, hash) = name.rsplit_once('-')?;
+    (hash.len() == 16 && hash.bytes().all(|byte| byte.is_ascii_hexdigit())).then_some(prefix)
 }
 
 /// The [`named_paths`] of all commands from `--from-command`, each with the command's own file.

@@ -216,3 +216,40 @@ fn the_replica_gets_only_the_directories_that_the_tool_needs() {
         "",
     );
 }
+
+#[test]
+fn an_export_with_a_login_or_a_key_command_names_the_command_that_repeats_it() {
+    let (old, new) = (user_with_az(), user_with_az());
+    old.expect(
+        &format!(
+            "touch logins/first; {CREATE}
+            evermint provider create llm --type openai --from-command 'echo made-up'
+            evermint export > {}/saved.yaml",
+            new.home.path().display()
+        ),
+        0,
+        "",
+    );
+
+    let apply = "evermint apply -f saved.yaml";
+    let repeat =
+        "evermint provider create work --type azure-openai --from-existing --config resource=r";
+    new.expect(
+        apply,
+        2,
+        &format!(
+            "provider work: uses a login of az on the machine where it was created, which an \
+             export does not contain; create the provider with `{repeat}"
+        ),
+    );
+    new.expect(
+        apply,
+        2,
+        "`evermint provider create llm --type openai --from-command COMMAND",
+    );
+    new.expect(
+        &format!("touch logins/first; PATH=$HOME/bin:$PATH {repeat}"),
+        0,
+        "fresh",
+    );
+}
