@@ -24,6 +24,7 @@ pub mod helpers;
 pub mod inference;
 pub mod integrate;
 pub mod keys;
+pub mod person;
 pub mod personal;
 pub mod profile;
 pub mod provider;

@@ -116,6 +116,9 @@ enum TopCommand {
     /// Set up a cluster, show it, change its members and settings, back it up.
     #[command(subcommand)]
     Cluster(Box<cluster::ClusterCommand>),
+    /// Give colleagues access with a personal token, and end it.
+    #[command(subcommand, after_help = evermint_cli::person::EXAMPLES)]
+    Person(evermint_cli::person::PersonCommand),
     /// Show the keys that encrypt secrets, and rotate them.
     #[command(subcommand)]
     Keys(keys::KeysCommand),
@@ -410,6 +413,7 @@ async fn dispatch(cli: Cli) -> Result<ExitCode> {
         TopCommand::Integrate(args) => args.run(&client).await?,
         TopCommand::Cluster(command) => Box::pin(command.run(&client)).await?,
         TopCommand::Webhook(command) => command.run(&context()?).await?,
+        TopCommand::Person(command) => Box::pin(command.run(&client)).await?,
         TopCommand::Keys(command) => command.run(&context()?).await?,
         TopCommand::Explain(args) => args.run(&context()?).await?,
         TopCommand::Doctor(args) => return Box::pin(args.run(&client, &given)).await,

@@ -21,7 +21,7 @@ const GROUPS: [(&str, &[&str]); 6] = [
     ),
     (
         "Run a cluster",
-        &["serve", "cluster", "keys", "keygen", "health"],
+        &["serve", "cluster", "person", "keys", "keygen", "health"],
     ),
     (
         "Set up your shell",

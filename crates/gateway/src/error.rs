@@ -218,7 +218,7 @@ impl From<Refusal> for Error {
                 );
                 return new(Reason::KeyCollision, message);
             }
-            Refusal::NotAttachable { .. } => Reason::PermissionDenied,
+            Refusal::NotAttachable { .. } | Refusal::NoLongerAdmin => Reason::PermissionDenied,
             Refusal::OutputOf { .. } => Reason::OutputOf,
             Refusal::ClusterCaChanges => Reason::ClusterCaChanges,
             Refusal::NoClusterCa => Reason::NoClusterCa,

@@ -16,6 +16,7 @@ use evermint_proto::v1::encoded::bundles_server::BundlesServer;
 use evermint_proto::v1::inference_server::InferenceServer;
 use evermint_proto::v1::keys_server::KeysServer;
 use evermint_proto::v1::logins_server::LoginsServer;
+use evermint_proto::v1::people_server::PeopleServer;
 use evermint_proto::v1::profiles_server::ProfilesServer;
 use evermint_proto::v1::providers_server::ProvidersServer;
 use evermint_proto::v1::refreshes_server::RefreshesServer;
@@ -285,6 +286,7 @@ fn routes(
         .add_service(limited!(ClientsServer))
         .add_service(limited!(ResourcesServer))
         .add_service(limited!(ClusterServer))
+        .add_service(limited!(PeopleServer))
         .add_service(limited!(WebhooksServer))
         .add_service(limited!(KeysServer))
         .add_service(limited!(AuditServer))

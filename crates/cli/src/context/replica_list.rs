@@ -95,6 +95,19 @@ pub(crate) async fn check_agent(given: &[String], advertised: &[String]) -> Opti
     })
 }
 
+/// The list for another machine: the `given` gateways, and the replicas that they lack.
+pub(crate) async fn for_colleague(given: &[String], gateways: &Gateways) -> Vec<String> {
+    let advertised = membership::ask_addresses(gateways).await;
+    let complete = completed(given, &advertised.unwrap_or_default());
+    Vec::from_iter(
+        complete
+            .as_deref()
+            .unwrap_or(given)
+            .iter()
+            .map(|url| origin(url)),
+    )
+}
+
 fn remedy(complete: &[String], context: Option<&str>) -> String {
     let list = Vec::from_iter(complete.iter().map(|url| origin(url))).join(",");
     match context {
@@ -155,7 +168,7 @@ fn contains(urls: &[String], url: &str) -> bool {
 }
 
 /// Whether `url` is useless on other machines.
-fn is_local(url: &str) -> bool {
+pub(crate) fn is_local(url: &str) -> bool {
     Origin::parse(url).is_none_or(|origin| is_loopback(origin.host()))
 }
 

@@ -346,6 +346,7 @@ mod tests {
             scopes: None,
             expires_at: None,
             admin_token: None,
+            person: None,
         }));
         let own = Filter::default().find(&state, NOW, &reader);
         assert_eq!(names(&own), ["later", "endless"]);

@@ -130,7 +130,7 @@ pub(super) fn in_command(state: &State, command: &Command) -> Option<Involved> {
         | Command::RecordDeniedCalls(_)
         | Command::NoteClockJump(_) => None,
 
-        // These concern the cluster or a webhook.
+        // These concern the cluster, a person or a webhook.
         Command::Bootstrap(_)
         | Command::RegisterReplica(_)
         | Command::AdmitReplica(_)
@@ -148,6 +148,9 @@ pub(super) fn in_command(state: &State, command: &Command) -> Option<Involved> {
         | Command::AddDataKey(_)
         | Command::RewrapDataKeys(_)
         | Command::ChangeIssuer(_)
+        | Command::AddPerson(_)
+        | Command::UpdatePerson(_)
+        | Command::RemovePerson(_)
         | Command::CreateWebhook(_)
         | Command::UpdateWebhook(_)
         | Command::DeleteWebhook(_)

@@ -17,6 +17,7 @@ mod idempotency;
 mod involved;
 mod managed;
 mod mint;
+mod person;
 mod plan;
 mod profile;
 mod provider;
@@ -356,6 +357,9 @@ impl Tx<'_> {
             Command::SetServers(c) => self.set_servers(c),
             Command::AssignSet(c) => self.assign_set(c),
             Command::DrainReplica(c) => self.drain_replica(c),
+            Command::AddPerson(c) => self.add_person(c),
+            Command::UpdatePerson(c) => self.update_person(c),
+            Command::RemovePerson(c) => self.remove_person(c),
             #[cfg(feature = "next-version")]
             Command::SetNext(c) => {
                 self.state.meta.next = Some(c.value);

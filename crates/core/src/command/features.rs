@@ -71,6 +71,9 @@ impl Command {
                 highest(&[(Feature::SharedAgents, c.access == Access::SecretIssued)])
             }
             Self::SetUserKey(_) => Feature::UserKeys.level(),
+            Self::AddPerson(_) | Self::UpdatePerson(_) | Self::RemovePerson(_) => {
+                Feature::People.level()
+            }
             Self::CreateConnector(c) if c.connector.user_key.is_some() => Feature::UserKeys.level(),
             Self::CreateConnector(c) => {
                 with_details(Feature::Connectors, c.connector.has_details())

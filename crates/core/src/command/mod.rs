@@ -11,6 +11,7 @@ mod late_read;
 mod managed;
 pub(crate) mod outcome;
 mod payload;
+mod person;
 mod plan;
 mod webhook;
 
@@ -21,6 +22,7 @@ pub use late_read::*;
 pub use managed::*;
 pub use outcome::*;
 pub use payload::*;
+pub use person::*;
 pub use plan::*;
 use serde::{Deserialize, Serialize};
 pub use webhook::*;
@@ -203,6 +205,11 @@ pub enum Command {
 
     // Users' own keys.
     SetUserKey(SetUserKey),
+
+    // People.
+    AddPerson(AddPerson),
+    UpdatePerson(UpdatePerson),
+    RemovePerson(RemovePerson),
 
     #[cfg(feature = "next-version")]
     SetNext(SetNext),

@@ -248,6 +248,9 @@ pub enum Refusal {
         /// The name of the provider or connector.
         provider: Name,
     },
+    /// The person who sent a command about people has lost the admin role since.
+    #[error("only admins manage people, and the caller is no longer one")]
+    NoLongerAdmin,
 }
 
 /// Kinds of objects.
@@ -268,6 +271,7 @@ pub enum Kind {
     Connection,
     Login,
     Webhook,
+    Person,
 }
 
 /// The outcome of a proposal and its position in the log.

@@ -175,6 +175,7 @@ pub fn sealed_outside_credentials(state: &State) -> impl Iterator<Item = (Place,
         profiles: _,
         join_tokens: _,
         clients: _,
+        people: _,
         // Its answers expire, and only their callers have the keys that open them.
         idempotency: _,
         // They expire, and only their browsers have the keys that open them.

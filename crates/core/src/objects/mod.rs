@@ -19,6 +19,7 @@ pub mod key_server;
 pub mod keys;
 pub mod kind;
 pub mod mint;
+pub mod person;
 pub mod provider;
 pub mod revocation;
 pub mod sandbox_index;

@@ -37,6 +37,7 @@ use crate::id::{
 use crate::idempotency::IdempotencyKeys;
 use crate::indexes::CredentialIndex;
 use crate::lineage::Lineage;
+use crate::person::Person;
 use crate::placement::Assignment;
 use crate::profile::{CustomProfile, Scope};
 use crate::provider::{Provider, Route, Sandbox};
@@ -102,6 +103,8 @@ pub struct State {
     pub idempotency: IdempotencyKeys,
     /// Hosted logins that are not finished.
     pub logins: OrdMap<LoginId, Arc<Login>>,
+    /// The operators with personal tokens.
+    pub people: OrdMap<Name, Arc<Person>>,
 
     // Indexes, calculated from the maps above and never stored.
     pub(crate) provider_names: OrdMap<(Workspace, Name), ProviderId>,
@@ -521,6 +524,7 @@ impl State {
             Key::Idempotency(id) => encoded(&self.idempotency.uses, id),
             Key::RetiredTokens(until, id) => encoded(&self.spent.retired, &(*until, id.clone())),
             Key::Login(id) => encoded(&self.logins, id),
+            Key::Person(name) => encoded(&self.people, name),
         }
     }
 
@@ -554,6 +558,7 @@ impl State {
             .chain(events.map(|(id, n)| Key::WebhookEvent(*id, *n)))
             .chain(retired.map(|(until, id)| Key::RetiredTokens(*until, id.clone())))
             .chain(self.issuer.iter().map(|_| Key::Issuer))
+            .chain(self.people.keys().cloned().map(Key::Person))
     }
 
     /// All records in the order of their keys, as in a snapshot.
@@ -626,6 +631,7 @@ impl State {
                     .set_retired((*until, id.clone()), Some(read(key, bytes)?));
             }
             Key::Login(id) => put(&mut self.logins, *id, read(key, bytes)?),
+            Key::Person(name) => put(&mut self.people, name.clone(), read(key, bytes)?),
         }
         Ok(())
     }

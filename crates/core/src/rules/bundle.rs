@@ -260,6 +260,7 @@ impl Affected {
                 | Key::Revocation(_)
                 | Key::Client(_)
                 | Key::Login(_)
+                | Key::Person(_)
                 | Key::RetiredTokens(..)
                 | Key::Idempotency(_) => continue,
             };

@@ -57,6 +57,7 @@ pub enum Key {
     RetiredTokens(UnixMs, CredentialId),
     /// The cluster's OpenID issuer.
     Issuer,
+    Person(Name),
 }
 
 impl Key {

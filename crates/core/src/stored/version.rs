@@ -10,9 +10,9 @@
 ///
 /// The feature `next-version` of this crate pretends to be the next version, for tests of upgrades.
 pub const FEATURE_LEVEL: u32 = if cfg!(feature = "next-version") {
-    12
+    13
 } else {
-    11
+    12
 };
 
 /// From this level on, replicas store audit records and answers in groups.
@@ -44,6 +44,9 @@ pub const LEVEL_10: u32 = 10;
 
 /// The level of release 0.1.10.
 pub const LEVEL_11: u32 = 11;
+
+/// The level of release 0.1.11.
+pub const LEVEL_12: u32 = 12;
 
 /// A command, stored field or rule that replicas of an earlier release do not know.
 ///
@@ -195,6 +198,8 @@ pub enum Feature {
     PackedRecords,
     /// Gateways tell the owner of a credential which readers are still waiting for it.
     AnnouncedReaders,
+    /// People, and their personal tokens.
+    People,
 }
 
 impl Feature {
@@ -264,6 +269,7 @@ impl Feature {
             | Self::BatchedReschedules
             | Self::PackedRecords
             | Self::AnnouncedReaders => LEVEL_11,
+            Self::People => LEVEL_12,
         }
     }
 }

@@ -140,7 +140,7 @@ impl Suggestion {
             ["context" | "dev" | "down" | "keygen" | "serve" | "up", ..]
             | ["cluster", "init" | "prepare" | "recover" | "restore", ..]
             | [.., "--help"] => Scope::Machine,
-            ["audit" | "cluster" | "keys", ..] => Scope::Cluster,
+            ["audit" | "cluster" | "keys" | "person", ..] => Scope::Cluster,
             _ if self.has("--all-workspaces") => Scope::Cluster,
             _ => Scope::Workspace,
         }

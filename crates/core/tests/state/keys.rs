@@ -265,6 +265,7 @@ fn kind(key: &Key) -> usize {
         Key::Login(_) => 18,
         Key::Webhook(_) => 19,
         Key::WebhookEvent(..) => 20,
+        Key::Person(_) => 21,
         // It has only hashes, and takes the place of a credential.
         Key::RetiredTokens(..) => 5,
     }
@@ -275,6 +276,7 @@ fn full() -> World {
     let mut w = World::new(ReplayPolicy::Strict);
     let own = Workspace::default_workspace();
     let name = |text: &str| Name::new(text).unwrap();
+    w.done(add_person("alice", "admin"));
     w.done(Command::ConfigureRefresh(ConfigureRefresh {
         credential: token(),
         config: RefreshConfig {
@@ -352,7 +354,7 @@ fn full() -> World {
 fn every_secret_of_the_state_is_found_and_sealed_anew() {
     let mut w = full();
     let kinds: BTreeSet<usize> = w.state.keys().map(|key| kind(&key)).collect();
-    assert_eq!(kinds, (0..=20).collect(), "one record of each kind");
+    assert_eq!(kinds, (0..=21).collect(), "one record of each kind");
     let stored = |w: &World| -> usize {
         let in_record = |bytes: Vec<u8>| {
             let windows = bytes.windows(SECRET.len());

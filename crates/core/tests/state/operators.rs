@@ -9,8 +9,8 @@ use evermint_core::command::{
     AddSigningKey, AssignShards, AttachProvider, Bootstrap, ChangeSettings, ChooseVoters, Command,
     ConfigureRefresh, CreateSandbox, DeleteProvider, DeleteRefresh, DeleteRoute, DeleteSandbox,
     DetachProvider, Done, Kind, Proposal, RecordDeniedCalls, RecordRenewal, Refusal,
-    RegisterReplica, RemoveReplica, ReplaceMaterial, RevokeSandboxTokens, RotateCredential,
-    SetRoute, StaticValue, UpdateProvider,
+    RegisterReplica, RemovePerson, RemoveReplica, ReplaceMaterial, RevokeSandboxTokens,
+    RotateCredential, SetRoute, StaticValue, UpdatePerson, UpdateProvider,
 };
 use evermint_core::id::*;
 use evermint_core::mint::FailureClass;
@@ -717,4 +717,48 @@ fn only_members_can_be_chosen_as_voters_until_they_are_removed() {
     assert_eq!(w.state.meta.voters, [ReplicaId(1)].into());
     w.done(choose(&[]));
     assert!(w.state.meta.voters.is_empty());
+}
+
+#[test]
+fn a_person_who_is_no_longer_an_admin_changes_no_people() {
+    let mut w = World::new(ReplayPolicy::Strict);
+    w.done(add_person("admin", "admin"));
+    w.done(add_person("demoted", "editor@*"));
+
+    // A replica that lags behind has accepted these calls.
+    let mut request = 1 << 100;
+    let mut propose_as = |person: &str, command: Command| {
+        request += 1;
+        let by = Origin {
+            who: format!("person:{person}"),
+            from: String::new(),
+            replica: ReplicaId(1),
+            name: String::new(),
+        };
+        w.apply(&Proposal {
+            request: RequestId(request),
+            by: Some(by),
+            command,
+        })
+    };
+    let name = Name::new("demoted").unwrap();
+    for command in [
+        add_person("second-identity", "admin"),
+        Command::UpdatePerson(UpdatePerson {
+            name: name.clone(),
+            roles: Some(["reader@*".to_owned()].into()),
+            token: None,
+            expires_at: None,
+            resume: false,
+        }),
+        Command::RemovePerson(RemovePerson { name }),
+    ] {
+        for person in ["removed", "demoted"] {
+            assert_eq!(
+                propose_as(person, command.clone()),
+                Err(Refusal::NoLongerAdmin)
+            );
+        }
+        propose_as("admin", command).unwrap();
+    }
 }

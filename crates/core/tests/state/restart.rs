@@ -209,3 +209,15 @@ fn a_restore_with_a_wrong_clock_moves_forward_and_keeps_retries_recognizable() {
         }
     }
 }
+
+#[test]
+fn everybody_is_suspended_after_a_restore_and_after_a_recovery() {
+    for survivor in [None, Some(ReplicaId(1))] {
+        let mut w = World::new(ReplayPolicy::Strict);
+        w.done(add_person("alice", "admin"));
+        w.done(add_person("bob", "reader@*"));
+
+        assert_eq!(begin_again(&mut w, survivor).suspended_people, 2);
+        assert!(w.state.people.values().all(|person| person.is_suspended));
+    }
+}

@@ -199,7 +199,10 @@ fn show(settings: &Settings, restarted: &Restarted, out: OutputFormat) -> Result
     }
 
     let stopped = restarted.stopped.len();
-    let result = json!({ "data_dir": dir, "replica": replica, "stopped": stopped });
+    let suspended = restarted.suspended_people;
+    let result = json!({
+        "data_dir": dir, "replica": replica, "stopped": stopped, "suspended_people": suspended,
+    });
     out.show_as(&result, |page| {
         page.line(format!(
             "new cluster of one replica (replica {replica}) in {}: start it with `evermint \
@@ -220,6 +223,16 @@ fn show(settings: &Settings, restarted: &Restarted, out: OutputFormat) -> Result
                  `evermint provider rotate --restored --all-workspaces --gateway NEW_URL`. For \
                  the users of a connector, run `evermint connector update NAME --resume \
                  --workspace WORKSPACE --gateway NEW_URL`."
+            );
+            page.line(Cell::new(text, Tone::Warn));
+        }
+        if suspended > 0 {
+            let subject = counted(suspended, "person is", "people are");
+            let text = format!(
+                "{subject} suspended, because the old cluster may have removed them or changed \
+                 their access since. With the admin token, review them with `evermint person list \
+                 --gateway NEW_URL`, and resume each with `evermint person update NAME --resume \
+                 --gateway NEW_URL`."
             );
             page.line(Cell::new(text, Tone::Warn));
         }

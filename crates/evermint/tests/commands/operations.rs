@@ -33,6 +33,12 @@ impl Host {
         }
     }
 
+    /// Sets a variable for the replica and all commands.
+    pub(crate) fn with(mut self, name: &'static str, value: &str) -> Self {
+        self.environment.push((name, value.to_owned()));
+        self
+    }
+
     /// Runs shell commands that have to succeed, and returns their output.
     #[track_caller]
     pub(crate) fn run(&self, commands: &str) -> String {
@@ -67,7 +73,7 @@ impl Host {
 
     /// Runs a shell command that has to fail, and returns its error output.
     #[track_caller]
-    fn refused(&self, command: &str) -> String {
+    pub(crate) fn refused(&self, command: &str) -> String {
         self.run(&format!("if {command} 2>&1; then exit 1; fi"))
     }
 

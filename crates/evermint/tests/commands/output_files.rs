@@ -10,12 +10,14 @@ const PRIVATE_KEY: &str = include_str!("../../../gateway/tests/tls/server.key");
 const HEX: &str = "8f3a1c07b2e4d95f60718293a4b5c6d7e8f9011223344556677889900aabbccd";
 
 /// The commands that replace `FILE`. `NAME` is new in each run.
-const REPLACING: [&str; 9] = [
+const REPLACING: [&str; 11] = [
     "cluster backup --out FILE",
     "cluster join-token --out FILE",
     "sandbox token box --out FILE",
     "client create NAME --provider p --out FILE",
     "client rotate app --out FILE",
+    "person add NAME --role admin --out FILE",
+    "person update alice --out FILE",
     "credential file --provider p --once --out FILE",
     "credential file --provider p --once --format env --out FILE",
     "apply -f client.yaml",
@@ -57,6 +59,7 @@ impl Operator {
         ]);
         env.run_ok(&["sandbox", "create", "box", "--provider=p"]);
         env.run_ok(&["client", "create", "app", "--provider=p"]);
+        env.run_ok(&["person", "add", "alice", "--role=admin", "--out=alice"]);
         Self { env, runs: 0 }
     }
 

@@ -1,5 +1,5 @@
-//! Identifies the caller of each request: by the admin token, an OIDC token, a sandbox token or a
-//! client certificate.
+//! Identifies the caller of each request: by the admin token, a personal token, an OIDC token, a
+//! sandbox token or a client certificate.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -8,6 +8,7 @@ use axum::http::HeaderValue;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use evermint_core::id::Workspace;
+use evermint_core::person::TOKEN_PREFIX;
 use evermint_core::secret::Secret;
 use evermint_proto::reason::Reason;
 use evermint_seal::Keyring;
@@ -23,6 +24,7 @@ use crate::auth::identity::identity_token::issuer_of;
 use crate::auth::identity::oidc::OidcVerifier;
 use crate::auth::identity::workload::{Issuers, Purpose, Wanted};
 use crate::auth::login_throttle::{LoginThrottle, TooMany};
+use crate::auth::person;
 use crate::auth::roles::{Role, RoleRule, RoleTarget, Roles};
 use crate::auth::sandbox_token::{self, SandboxClaims, TokenError};
 use crate::error::{self, Error};
@@ -169,6 +171,7 @@ impl Authenticator {
                 scopes: None,
                 expires_at: None,
                 admin_token: Some(login),
+                person: None,
             })));
         }
 
@@ -177,6 +180,11 @@ impl Authenticator {
         }
 
         let replica = &self.replica;
+        if token.starts_with(TOKEN_PREFIX.as_bytes()) {
+            let person = Box::pin(person::identify(replica, token)).await?;
+            return Ok(Caller::Operator(Arc::new(Operator::from_person(person))));
+        }
+
         let mut claims = sandbox_token::verify(&replica.latest(), token);
         if claims.is_none() && credentials.external_token().is_some() {
             return Box::pin(self.check_external(token, wanted, credentials.address)).await;

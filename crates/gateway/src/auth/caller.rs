@@ -9,6 +9,7 @@ use std::time::Duration;
 use evermint_core::audit::{Origin, TEXT_MAX};
 use evermint_core::client::OAuthClient;
 use evermint_core::id::{ReplicaId, Workspace};
+use evermint_core::person::Person;
 use evermint_core::port::StateView;
 use evermint_core::state::State;
 use evermint_core::time::CalendarMs;
@@ -16,10 +17,10 @@ use evermint_core::version::Feature;
 use evermint_proto::reason::Reason;
 
 use crate::auth::admin_token::AdminLogin;
-use crate::auth::certificate;
 use crate::auth::client_session::ClientSession;
 use crate::auth::roles::{Role, RoleRule, RoleTarget, Roles};
 use crate::auth::sandbox_token::{SandboxClaims, TokenError};
+use crate::auth::{certificate, person};
 use crate::error::{self, Error};
 
 /// How often a stream or a wait checks that its login was not revoked. Thousands of watches wake at
@@ -70,6 +71,8 @@ pub struct Operator {
     pub expires_at: Option<CalendarMs>,
     /// The admin token, if it logged in with that.
     pub admin_token: Option<AdminLogin>,
+    /// Its record at the time of the login, if it used a personal token.
+    pub person: Option<Arc<Person>>,
 }
 
 /// How an operator authenticates.
@@ -82,6 +85,8 @@ pub enum AuthMethod {
     Oidc,
     /// A client certificate.
     Certificate,
+    /// A personal token.
+    Person,
 }
 
 impl Operator {
@@ -104,7 +109,21 @@ impl Operator {
             scopes: None,
             expires_at: Some(expires_at),
             admin_token: None,
+            person: None,
         })
+    }
+
+    pub(super) fn from_person(person: Arc<Person>) -> Self {
+        Self {
+            subject: person.name.to_string(),
+            display_name: String::new(),
+            method: AuthMethod::Person,
+            roles: Roles::from_person(&person),
+            scopes: None,
+            expires_at: Some(person.expires_at),
+            admin_token: None,
+            person: Some(person),
+        }
     }
 }
 
@@ -156,7 +175,10 @@ impl Caller {
                         "the admin token was replaced",
                     ));
                 }
-                operator.expires_at.map(|end| end.since(view.wall()))
+                match &operator.person {
+                    Some(identified) => Some(person::remaining(identified, view)?),
+                    None => operator.expires_at.map(|end| end.since(view.wall())),
+                }
             }
             Self::Client(client) => client.proof.remaining(client.id, view)?,
             Self::Anyone => None,

@@ -130,6 +130,12 @@ pub const METHODS: &[MethodPolicy] = &[
     row("/evermint.v1.Cluster/ChooseVoters", Operator(Admin), "config:write", Everywhere),
     row("/evermint.v1.Cluster/Backup", Operator(Admin), "config:write", Everywhere),
 
+    // A personal token has no scopes, so a caller with fewer than all of them may not get one.
+    row("/evermint.v1.People/AddPerson", Operator(Admin), "evermint:all", Everywhere),
+    row("/evermint.v1.People/ListPeople", Operator(Admin), "config:read", Everywhere),
+    row("/evermint.v1.People/UpdatePerson", Operator(Admin), "evermint:all", Everywhere),
+    row("/evermint.v1.People/RemovePerson", Operator(Admin), "config:write", Everywhere),
+
     // The replicas send requests to the receivers that editors have named.
     row("/evermint.v1.Webhooks/CreateWebhook", Operator(Editor), "provider:write", Workspace),
     row("/evermint.v1.Webhooks/ListWebhooks", Operator(Reader), "provider:read", Workspace),

@@ -7,6 +7,7 @@ use std::str::FromStr;
 
 use evermint_core::client::matches;
 use evermint_core::id::Workspace;
+use evermint_core::person::Person;
 use evermint_core::profile::Scope;
 use serde::{Deserialize, Serialize};
 
@@ -113,9 +114,22 @@ impl Roles {
 #[serde(try_from = "String", into = "String")]
 pub struct RoleRule {
     value: String,
+    grant: RoleGrant,
+}
+
+/// One role and where it is held: `admin`, or `ROLE@WORKSPACE` with `*` for all workspaces.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct RoleGrant {
     role: Role,
     workspace: Option<Workspace>,
 }
+
+/// A malformed [`RoleGrant`].
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "must be admin, or ROLE@WORKSPACE with the role editor, maintainer or reader, and * for all workspaces"
+)]
+pub(crate) struct NotAGrant;
 
 /// A malformed rule.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -130,10 +144,42 @@ impl Roles {
         let mut roles = Self::default();
         for rule in rules {
             if values.iter().any(|value| matches(&rule.value, value)) {
-                roles.add(rule.role, rule.workspace.clone());
+                roles.add(rule.grant.role, rule.grant.workspace.clone());
             }
         }
         roles
+    }
+
+    /// The roles in the record of a person.
+    pub(super) fn from_person(person: &Person) -> Self {
+        let mut roles = Self::default();
+        for grant in person
+            .roles
+            .iter()
+            .flat_map(|text| text.parse::<RoleGrant>())
+        {
+            roles.add(grant.role, grant.workspace);
+        }
+        roles
+    }
+}
+
+impl FromStr for RoleGrant {
+    type Err = NotAGrant;
+
+    fn from_str(text: &str) -> Result<Self, NotAGrant> {
+        let (role, workspace) = match text.split_once('@') {
+            None if text == "admin" => (Role::Admin, "*"),
+            Some(("reader", workspace)) => (Role::Reader, workspace),
+            Some(("maintainer", workspace)) => (Role::Maintainer, workspace),
+            Some(("editor", workspace)) => (Role::Editor, workspace),
+            _ => return Err(NotAGrant),
+        };
+        let workspace = match workspace {
+            "*" => None,
+            name => Some(name.parse().map_err(|_| NotAGrant)?),
+        };
+        Ok(Self { role, workspace })
     }
 }
 
@@ -144,17 +190,7 @@ impl FromStr for RoleRule {
         let invalid = || NotARule(text.to_owned());
         // Values may contain '=', for example distinguished names.
         let (value, right) = text.rsplit_once('=').ok_or_else(invalid)?;
-        let (role, workspace) = match right.split_once('@') {
-            None if right == "admin" => (Role::Admin, "*"),
-            Some(("reader", workspace)) => (Role::Reader, workspace),
-            Some(("maintainer", workspace)) => (Role::Maintainer, workspace),
-            Some(("editor", workspace)) => (Role::Editor, workspace),
-            _ => return Err(invalid()),
-        };
-        let workspace = match workspace {
-            "*" => None,
-            name => Some(name.parse().map_err(|_| invalid())?),
-        };
+        let grant = right.parse().map_err(|NotAGrant| invalid())?;
 
         // A rule that matches every authenticated operator is most likely a mistake.
         if value.is_empty() || value == "*" {
@@ -163,8 +199,7 @@ impl FromStr for RoleRule {
 
         Ok(Self {
             value: value.to_owned(),
-            role,
-            workspace,
+            grant,
         })
     }
 }
@@ -173,7 +208,13 @@ evermint_core::string_conversions!(RoleRule);
 
 impl fmt::Display for RoleRule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}={}", self.value, self.role)?;
+        write!(f, "{}={}", self.value, self.grant)
+    }
+}
+
+impl fmt::Display for RoleGrant {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}", self.role)?;
         match &self.workspace {
             Some(workspace) => write!(f, "@{workspace}"),
             None if self.role == Role::Admin => Ok(()),

@@ -124,7 +124,7 @@ impl Operations {
         let (login, secret) = match new.login {
             Some(login) => (login, None),
             None => {
-                let (secret, stored) = generate_secret()?;
+                let (secret, stored) = generate_secret(SECRET_PREFIX)?;
                 (ClientAuthMethod::Secrets(vec![stored]), Some(secret))
             }
         };
@@ -342,7 +342,7 @@ impl Operations {
     ) -> Result<Written<ClientWithSecret>, Error> {
         let permit = call.require(Role::Editor, workspace)?;
         let id = self.find::<OAuthClient>(workspace, name).await?.id;
-        let (secret, stored) = generate_secret()?;
+        let (secret, stored) = generate_secret(SECRET_PREFIX)?;
         let command = Command::RotateClientSecret(RotateClientSecret {
             id,
             secret: stored,
@@ -370,12 +370,12 @@ impl Operations {
 }
 
 /// A new secret with 256 random bits, and its stored form.
-fn generate_secret() -> Result<(Secret, ClientSecret), Error> {
+pub(super) fn generate_secret(prefix: &str) -> Result<(Secret, ClientSecret), Error> {
     let mut random = Zeroizing::new([0; 32]);
     aws_lc_rs::rand::fill(&mut *random)
         .map_err(|_| error::internal("the system provides no random numbers"))?;
-    let mut text = String::with_capacity(SECRET_PREFIX.len() + 2 * random.len());
-    text.push_str(SECRET_PREFIX);
+    let mut text = String::with_capacity(prefix.len() + 2 * random.len());
+    text.push_str(prefix);
     for byte in *random {
         let _ = write!(text, "{byte:02x}");
     }

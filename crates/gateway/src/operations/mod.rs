@@ -16,6 +16,7 @@ pub(crate) mod idempotency;
 pub(crate) mod login;
 pub(crate) mod objects;
 pub(crate) mod page;
+pub(crate) mod people;
 pub(crate) mod plan;
 pub(crate) mod profiles;
 mod providers;

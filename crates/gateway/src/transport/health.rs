@@ -12,7 +12,7 @@ use crate::replica_state::ReplicaState;
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Services that need contact with the cluster. The empty name stands for the whole replica.
-const SERVICES_NEEDING_CLUSTER: [&str; 15] = [
+const SERVICES_NEEDING_CLUSTER: [&str; 16] = [
     "",
     "evermint.v1.Providers",
     "evermint.v1.Refreshes",
@@ -24,6 +24,7 @@ const SERVICES_NEEDING_CLUSTER: [&str; 15] = [
     "evermint.v1.Connectors",
     "evermint.v1.Keys",
     "evermint.v1.Logins",
+    "evermint.v1.People",
     "evermint.v1.Profiles",
     "evermint.v1.Resources",
     "evermint.v1.SandboxTokens",

@@ -111,6 +111,9 @@ fn message(method: &MethodPolicy, about: About) -> Option<Vec<u8>> {
     if method.path == "/evermint.v1.Clients/CreateClient" {
         text(number("credentials").unwrap(), "x");
     }
+    if method.path == "/evermint.v1.People/AddPerson" {
+        text(number("roles").unwrap(), "reader@*");
+    }
     if method.path == "/evermint.v1.Webhooks/CreateWebhook" {
         text(number("url").unwrap(), "x");
     }
@@ -276,6 +279,30 @@ async fn every_method_is_open_to_those_whom_its_row_names_and_to_nobody_else() {
             ),
             "{path}: {code:?}"
         );
+    }
+}
+
+#[tokio::test]
+async fn a_person_with_each_role_may_call_exactly_the_methods_of_that_role() {
+    let (harness, _) = guarded().await;
+    for operator in OPERATORS.iter().filter(|operator| operator.role > Known) {
+        let role = match (operator.role, operator.everywhere) {
+            (Admin, _) => "admin".to_owned(),
+            (role, true) => format!("{role}@*"),
+            (role, false) => format!("{role}@team-a"),
+        };
+        let token = crate::people::add(&harness, operator.claim, &role).await;
+
+        for method in METHODS {
+            for about in [About::Own, About::Other, About::Wide] {
+                let Some(message) = message(method, about) else {
+                    continue;
+                };
+                let (inside, code) = let_in(&harness, method, Some(&token), message).await;
+                let may = may(operator, method, about);
+                assert_eq!(inside, may, "{} {about:?} by {role}: {code:?}", method.path);
+            }
+        }
     }
 }
 

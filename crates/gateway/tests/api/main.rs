@@ -23,6 +23,7 @@ mod limits;
 mod local;
 mod logout;
 mod oidc;
+mod people;
 mod profiles;
 mod providers;
 mod refreshes;

@@ -282,6 +282,27 @@ async fn where_scopes_count_a_token_needs_the_methods() {
 }
 
 #[tokio::test]
+async fn an_admin_with_limited_scopes_gets_no_personal_token() {
+    let signer = Signer::new("k");
+    let scoped = Oidc {
+        scopes_claim: Some("scope".to_owned()),
+        ..oidc()
+    };
+    let harness = guarded(&Idp::new(&[&signer]), scoped).await;
+    for (scope, expected) in [
+        ("config:write", Code::PermissionDenied),
+        ("evermint:all", Code::InvalidArgument),
+    ] {
+        let token = bearer(&signer.sign(&with(claims("ops"), "scope", json!(scope))));
+        for method in ["AddPerson", "UpdatePerson"] {
+            let path = format!("/evermint.v1.People/{method}");
+            let refused = call(&harness, &path, Some(&token)).await.unwrap_err();
+            assert_eq!(refused.code(), expected, "{method} with {scope}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn a_provider_that_is_down_locks_out_nobody_whose_key_is_known() {
     let (old, new) = (Signer::new("old"), Signer::new("new-key"));
     let idp = Idp::new(&[&old]);

@@ -111,6 +111,42 @@ async fn new_options_are_refused_until_the_last_replica_is_upgraded() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn nobody_is_added_while_one_replica_knows_no_people() {
+    let mut cluster = Cluster::start(Options {
+        binary: Some(release("2320151")),
+        ..Options::default()
+    })
+    .await;
+    let dir = tempfile::tempdir().unwrap();
+    let token = dir.path().join("token");
+    let out = format!("--out={}", token.display());
+    let add = ["person", "add", "alice", "--role=reader@*", &out];
+
+    for n in 0..cluster.len() {
+        if n == cluster.len() - 1 {
+            for asked in 0..cluster.len() {
+                assert_refused_by(&cluster, asked, &add, "upgrade all replicas");
+            }
+            assert!(!token.exists());
+        }
+        assert!(cluster.terminate(n, BOUND).success());
+        cluster.start_one_of(n, evermint());
+        cluster.ready(BOUND).await;
+    }
+
+    eventually("the person is added", BOUND, async || {
+        cluster.cli().run(&add[..]).checked()
+    })
+    .await;
+    for n in 0..cluster.len() {
+        let alice = cluster
+            .cli_at([n])
+            .with("EVERMINT_ADMIN_TOKEN_FILE", &token);
+        assert!(alice.run("whoami").succeeds().out.contains("person:alice"));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_replica_of_the_last_release_never_makes_a_backend_a_reader() {
     let mut cluster = Cluster::start(Options {
         binary: Some(release("2f5462c")),

@@ -44,8 +44,8 @@ pub struct ClientArgs {
         value_name = "FORMAT"
     )]
     pub output: OutputFormat,
-    /// File with the admin token, or a token from your OpenID provider; it is read for each call.
-    /// For `serve`, this sets the admin token that the replica accepts.
+    /// File with your personal token, the admin token, or a token from your OpenID provider; it is
+    /// read for each call. For `serve`, this sets the admin token that the replica accepts.
     #[arg(long, global = true, value_name = "FILE")]
     pub admin_token_file: Option<PathBuf>,
     /// Certificate authority of the gateways in PEM; the system's authorities if not given.

@@ -61,6 +61,8 @@ pub struct Restarted {
     pub issuer: Option<String>,
     /// The number of credentials that mint with the cluster's identity.
     pub keyless: usize,
+    /// The number of people whose tokens are refused until an admin resumes them.
+    pub suspended_people: usize,
 }
 
 /// Whether a cluster continues the saved state of another one.
@@ -95,6 +97,9 @@ pub fn restart(state: &mut State, restart: &Restart, now: CalendarMs) -> Restart
     tx.state.join_tokens = OrdMap::new();
     tx.state.logins = OrdMap::new();
 
+    // It may also have removed any person.
+    let suspended_people = tx.suspend_people();
+
     // The order to resume connections was about an earlier restore. The old cluster may have spent
     // their refresh tokens since.
     for reschedule in tx.state.meta.reschedules.values_mut() {
@@ -121,6 +126,7 @@ pub fn restart(state: &mut State, restart: &Restart, now: CalendarMs) -> Restart
         stopped,
         issuer: state.issuer.as_ref().map(|issuer| issuer.url.clone()),
         keyless: state.using(Identity::Cluster).count(),
+        suspended_people,
     }
 }
 

@@ -138,6 +138,15 @@ pub fn create_provider(id: u128, name: &str) -> Command {
 }
 
 /// A client of provider 1 with a secret.
+pub fn add_person(name: &str, role: &str) -> Command {
+    Command::AddPerson(evermint_core::command::AddPerson {
+        name: Name::new(name).unwrap(),
+        roles: [role.to_owned()].into(),
+        token: ClientSecret::new(name.as_bytes()).digest,
+        expires_at: CalendarMs(u64::MAX),
+    })
+}
+
 pub fn create_client(id: u128, name: &str, secret: &str) -> Command {
     Command::CreateClient(CreateClient {
         id: ClientId(id),

@@ -12,6 +12,7 @@ mod identity;
 mod inference;
 mod keys;
 mod page;
+mod people;
 mod profiles;
 mod providers;
 mod refreshes;
@@ -24,6 +25,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use evermint_core::id::{Name, Workspace};
+use evermint_core::secret::Secret;
 use evermint_core::time::CalendarMs;
 use tonic::{Request, Status};
 
@@ -61,6 +63,12 @@ fn duration(ms: u64) -> Option<Duration> {
 /// Decodes a time for which 0 means that a value does not expire.
 fn expiry(at_ms: u64) -> Option<CalendarMs> {
     (at_ms != 0).then_some(CalendarMs(at_ms))
+}
+
+/// Encodes a new secret; empty if there is none.
+fn secret_text(secret: Option<&Secret>) -> String {
+    let text = secret.and_then(Secret::expose_str);
+    text.unwrap_or_default().to_owned()
 }
 
 /// Decodes the workspace and the name of an object.

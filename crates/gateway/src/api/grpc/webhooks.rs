@@ -2,13 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use evermint_core::secret::Secret;
 use evermint_core::webhook::{EventType, Webhook};
 use evermint_proto::v1;
 use evermint_proto::v1::webhooks_server::Webhooks;
 use tonic::{Request, Response, Status};
 
-use super::{Services, named, split_request};
+use super::{Services, named, secret_text, split_request};
 use crate::operations::webhooks::WebhookChanges;
 use crate::validate::RequestValidator;
 
@@ -111,11 +110,6 @@ pub(super) fn types(fields: &mut RequestValidator, events: &[String]) -> BTreeSe
     let events = events.iter().take(EventType::ALL.len()).enumerate();
     let types = events.filter_map(|(n, text)| fields.parse(format!("events[{n}]"), text));
     types.collect()
-}
-
-fn secret_text(secret: Option<&Secret>) -> String {
-    let text = secret.and_then(Secret::expose_str);
-    text.unwrap_or_default().to_owned()
 }
 
 fn encode(webhook: &Webhook) -> v1::Webhook {

@@ -112,6 +112,7 @@ impl OidcVerifier {
             scopes: None,
             expires_at: Some(claims.expires_at),
             admin_token: None,
+            person: None,
         })
     }
 }

@@ -40,6 +40,7 @@ const REFUSED: &str = "CreateProvider GetProvider ListProviders UpdateProvider D
     ApplyResources ExportResources \
     CreateClient GetClient ListClients UpdateClient RotateClientSecret DeleteClient TestIdentityIssuers \
     GetClusterStatus GetCaller ListWorkspaces RemoveReplica CreateJoinToken ChangeSettings ChooseVoters Backup \
+    AddPerson ListPeople UpdatePerson RemovePerson \
     CreateWebhook ListWebhooks UpdateWebhook DeleteWebhook \
     GetClusterIdentity GetKeyStatus RotateDataKey RotateSigningKey ReplaceAuthority SetClusterIdentity RotateIdentityKey ListAudit";
 
@@ -136,6 +137,7 @@ fn records_of_others(state: &State) -> BTreeMap<Key, Vec<u8>> {
         | Key::Profile(..)
         | Key::Client(_)
         | Key::Webhook(_)
+        | Key::Person(_)
         | Key::SigningKey(_) => true,
         _ => false,
     };

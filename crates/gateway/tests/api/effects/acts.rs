@@ -329,6 +329,22 @@ pub(super) const ACTS: &[Act] = &[
     act("Webhooks/DeleteWebhook", Editor, &[Change], |now| {
         named(now, "spare")
     }),
+    cluster_act("People/AddPerson", &[Change, ReturnSecret], |now| {
+        person(&format!("person{}", now.n))
+    }),
+    cluster_act("People/ListPeople", &[], |_| Vec::new()),
+    cluster_act("People/UpdatePerson", &[Change, ReturnSecret], |_| {
+        let request = v1::UpdatePersonRequest {
+            name: "spare".to_owned(),
+            rotate_token: true,
+            ..Default::default()
+        };
+        request.encode_to_vec()
+    }),
+    cluster_act("People/RemovePerson", &[Change], |_| {
+        let name = "spare".to_owned();
+        v1::RemovePersonRequest { name }.encode_to_vec()
+    }),
     cluster_act("Cluster/RemoveReplica", &[Change], |now| {
         let newest = now.state.replicas.keys().max().unwrap();
         v1::RemoveReplicaRequest { replica: newest.0 }.encode_to_vec()
@@ -373,6 +389,10 @@ pub(super) fn named(now: &Now, name: &str) -> Vec<u8> {
         ..Default::default()
     };
     request.encode_to_vec()
+}
+
+pub(super) fn person(name: &str) -> Vec<u8> {
+    crate::people::new_person(name, "reader@*").encode_to_vec()
 }
 
 /// A new provider. Two providers of a sandbox must not have credentials of the same name.

@@ -77,11 +77,12 @@ const HARMLESS: [&str; 27] = [
 
 /// Parts of all secrets in answers: live tokens, sandbox secrets, client secrets, join tokens, and
 /// the response that the fake cluster could not read.
-const SECRETS: [&[u8]; 6] = [
+const SECRETS: [&[u8]; 7] = [
     b"whsec_",
     b"live-",
     b"evermint-client-",
     b"evermint-join-",
+    b"evermint-person-",
     b"evermint-sandbox-",
     b"{\"token\"",
 ];
@@ -213,6 +214,7 @@ fn cluster(state: &State) -> impl PartialEq + use<> {
         state.cluster_ca.clone(),
         state.issuer.clone(),
         state.join_tokens.clone(),
+        state.people.clone(),
         Vec::from_iter(state.profiles_in(Scope::Platform).cloned()),
     )
 }
@@ -343,6 +345,9 @@ async fn restore(harness: &Harness, workspace: &'static str, complete: Option<&S
             ("Webhooks/CreateWebhook", webhook(&now(), "spare")),
             ("Webhooks/DeleteWebhook", named(&now(), "new")),
         ]);
+    }
+    if has_changed(|a, b| a.people == b.people) {
+        calls.push(("People/AddPerson", person("spare")));
     }
     if has_changed(|a, b| a.profiles == b.profiles) {
         calls.extend([

@@ -1,8 +1,10 @@
-//! The commands for the cluster itself: its replicas, settings, clock, keys, profiles and webhooks.
+//! The commands for the cluster itself: its replicas, settings, clock, keys, profiles, people and
+//! webhooks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use evermint_core::audit::{Origin, RefusedCalls};
+use evermint_core::client::ClientSecret;
 use evermint_core::cluster_ca::JoinTokenId;
 use evermint_core::cluster_issuer::{ChangeIssuer, IssuerKey};
 use evermint_core::command::*;
@@ -32,6 +34,7 @@ pub(super) const MAKERS: &[Maker] = &[
     change_data_keys,
     change_signing_keys,
     change_profile,
+    change_person,
     use_webhook,
     use_webhook,
     use_idempotency_key,
@@ -284,6 +287,30 @@ fn change_profile(walk: &mut Walk<'_>) -> Option<Command> {
             profile,
             expected_version: None,
         })
+    })
+}
+
+fn change_person(walk: &mut Walk<'_>) -> Option<Command> {
+    let roles = BTreeSet::from([walk.rng.pick(&["admin", "editor@default"]).to_owned()]);
+    let token = ClientSecret::new(&walk.rng.roll().to_be_bytes()).digest;
+    let expires_at = walk.near_date();
+    let people = walk.state().people.keys().cloned().collect();
+
+    Some(match (walk.choose(people), walk.rng.below(3)) {
+        (Some(name), 0) => Command::RemovePerson(RemovePerson { name }),
+        (Some(name), 1) => Command::UpdatePerson(UpdatePerson {
+            name,
+            roles: walk.sometimes(500, roles),
+            token: walk.sometimes(500, token),
+            expires_at: walk.sometimes(500, expires_at),
+            resume: walk.rng.chance(500),
+        }),
+        _ => Command::AddPerson(AddPerson {
+            name: walk.new_name(),
+            roles,
+            token,
+            expires_at,
+        }),
     })
 }
 

@@ -792,6 +792,7 @@ async fn a_watch_ends_with_the_token_or_certificate_that_opened_it() {
             scopes: None,
             expires_at,
             admin_token: None,
+            person: None,
         }))
     };
     // Between two heartbeats.
@@ -1074,6 +1075,7 @@ async fn a_role_counts_in_the_workspace_of_the_sandbox_that_is_read() {
         scopes: None,
         expires_at: None,
         admin_token: None,
+        person: None,
     }));
     // The sandbox becomes known while the call runs, and is not in the workspace of the request.
     bench.cluster.hold();

@@ -1,0 +1,247 @@
+//! `evermint person`: gives colleagues access with personal tokens, and ends it.
+
+mod view;
+
+use std::path::{Path, PathBuf};
+
+use anyhow::Result;
+use clap::{ArgGroup, Args, Subcommand};
+use evermint_core::secret::Secret;
+use evermint_core::suggest;
+use evermint_core::version::LEVEL_12;
+use evermint_process::duration::Time;
+use evermint_process::exit::{advised, usage};
+use evermint_process::stdio::note;
+use evermint_proto::v1;
+use view::{Invitation, PersonView, RemovalView};
+
+use crate::common::context::ClientContext;
+use crate::common::gateways::ClientArgs;
+use crate::common::hints::hint;
+use crate::common::output_file::{Content, OutputFile};
+use crate::common::release::require_level;
+use crate::context::replica_list;
+
+pub const EXAMPLES: &str = "\
+Only admins manage people. A role is admin, or ROLE@WORKSPACE with the role editor, maintainer or
+reader, and * for all workspaces.
+
+Examples:
+  evermint person add alice --role editor@team --out alice.token
+  evermint person update alice --ttl 90d
+  evermint person remove alice";
+
+#[derive(Debug, Subcommand)]
+pub enum PersonCommand {
+    /// Give a colleague access, and print the command with which they connect.
+    Add(PersonAddArgs),
+    /// List the people, with their roles and the expiry of their tokens.
+    #[command(visible_alias = "ls")]
+    List,
+    /// Change a person's roles, extend or replace their token, or resume them after a restore.
+    Update(PersonUpdateArgs),
+    /// End a person's access, and list what they have left running. Nothing else is deleted.
+    #[command(visible_alias = "rm")]
+    Remove {
+        /// Name of the person.
+        name: String,
+    },
+}
+
+#[derive(Args, Debug)]
+pub struct PersonAddArgs {
+    /// Name of the person, which the audit trail shows as person:NAME.
+    name: String,
+    /// A role, such as editor@team, reader@* or admin (repeatable).
+    #[arg(long = "role", value_name = "ROLE", required = true)]
+    roles: Vec<String>,
+    /// Write the personal token to this file, with mode 0600.
+    #[arg(long, value_name = "FILE")]
+    out: PathBuf,
+    /// How long the token is valid, at most 366d.
+    #[arg(long, value_name = "TIME", default_value = "90d")]
+    ttl: Time,
+}
+
+#[derive(Args, Debug)]
+#[command(group = ArgGroup::new("change").required(true).multiple(true))]
+pub struct PersonUpdateArgs {
+    /// Name of the person.
+    name: String,
+    /// A role (repeatable), replacing all current ones.
+    #[arg(long = "role", value_name = "ROLE", group = "change")]
+    roles: Vec<String>,
+    /// Replace the token, and write the new one to this file. The old one stops working.
+    #[arg(long, value_name = "FILE", group = "change")]
+    out: Option<PathBuf>,
+    /// How long the token is valid from now on, at most 366d. Default: its expiry stays.
+    #[arg(long, value_name = "TIME", group = "change")]
+    ttl: Option<Time>,
+    /// End the suspension that follows a restore or recovery of the cluster.
+    #[arg(long, group = "change")]
+    resume: bool,
+}
+
+impl PersonCommand {
+    pub async fn run(self, options: &ClientArgs) -> Result<()> {
+        let client = &ClientContext::new(options)?;
+        require_level(client, LEVEL_12, "0.1.11", "people").await?;
+
+        match self {
+            Self::Add(args) => add(args, options, client).await,
+            Self::List => {
+                let request = v1::ListPeopleRequest::default();
+                client.out.show(&client.gateways.read(request).await?)
+            }
+            Self::Update(args) => update(args, options, client).await,
+            Self::Remove { name } => {
+                let request = v1::RemovePersonRequest { name: name.clone() };
+                let response = client.gateways.write_again(request).await?;
+                client.out.show(&RemovalView { name, response })
+            }
+        }
+    }
+}
+
+async fn add(args: PersonAddArgs, options: &ClientArgs, client: &ClientContext) -> Result<()> {
+    let file = OutputFile::new(&args.out, Content::Secret, &client.inputs)?;
+    let request = v1::AddPersonRequest {
+        name: args.name.clone(),
+        roles: args.roles,
+        ttl_ms: ttl_ms(args.ttl)?,
+    };
+    let response = client.gateways.write(request).await?;
+    save_token(&file, response.token, &args.name)?;
+
+    let person = response.person.unwrap_or_default();
+    let view = PersonView {
+        invitation: Some(invite(&person, file.path(), options, client).await),
+        person,
+        position: response.position,
+        pending_replicas: Vec::new(),
+    };
+    client
+        .out
+        .report(&format!("person {} added", args.name), &view)
+}
+
+async fn update(
+    args: PersonUpdateArgs,
+    options: &ClientArgs,
+    client: &ClientContext,
+) -> Result<()> {
+    let file = OutputFile::for_secret(args.out.as_deref(), &client.inputs)?;
+    let request = v1::UpdatePersonRequest {
+        name: args.name.clone(),
+        roles: args.roles,
+        ttl_ms: args.ttl.map_or(Ok(0), ttl_ms)?,
+        rotate_token: file.is_some(),
+        resume: args.resume,
+    };
+    let response = client.gateways.write(request).await?;
+
+    let mut view = PersonView {
+        person: response.person.unwrap_or_default(),
+        invitation: None,
+        position: response.position,
+        pending_replicas: response.pending_replicas,
+    };
+    if let Some(file) = file {
+        save_token(&file, response.token, &args.name)?;
+        view.invitation = Some(invite(&view.person, file.path(), options, client).await);
+    }
+    client
+        .out
+        .report(&format!("person {} updated", args.name), &view)
+}
+
+/// The API would take 0 for "not given".
+fn ttl_ms(ttl: Time) -> Result<u64> {
+    match ttl.as_millis() {
+        0 => Err(usage("--ttl must be longer than 0s")),
+        ms => Ok(ms),
+    }
+}
+
+fn save_token(file: &OutputFile, token: String, name: &str) -> Result<()> {
+    file.write(Secret::from(token).expose()).map_err(|error| {
+        let remedy = hint!("person update {} --out FILE", name);
+        advised(
+            format!("{error:#}"),
+            format!("{remedy} makes another token"),
+        )
+    })
+}
+
+/// What a colleague needs to reach the cluster in the same way as this command.
+async fn invite(
+    person: &v1::Person,
+    token_file: &Path,
+    options: &ClientArgs,
+    client: &ClientContext,
+) -> Invitation {
+    let gateways = replica_list::for_colleague(&options.gateway, &client.gateways).await;
+    let is_local = gateways.iter().any(|url| replica_list::is_local(url));
+    if is_local {
+        note(
+            "warning: you reach the cluster through a loopback address, which works only on this \
+             machine; on another one, the colleague has to change --gateway",
+        );
+    }
+
+    // The name of a local context may be that of the colleague's own personal replica.
+    let context = match &options.context {
+        Some(name) if !is_local && !name.is_empty() => name,
+        Some(_) | None => "team",
+    };
+    let mut command = suggest!("context set {} --gateway {}", context, gateways.join(","));
+    if let Some(ca) = &options.tls_ca {
+        command = command.with("--tls-ca", file_name(ca));
+    }
+    let command = command
+        .with("--admin-token-file", file_name(token_file))
+        .in_workspace(first_workspace(&person.roles, &client.workspace));
+
+    Invitation {
+        token_file: token_file.to_owned(),
+        tls_ca: options.tls_ca.clone(),
+        command: command.line(),
+    }
+}
+
+fn file_name(path: &Path) -> String {
+    path.file_name().unwrap_or_default().display().to_string()
+}
+
+/// The workspace of the person's highest role. The admin's `own` one is preferred among equals, and
+/// stands for a role in all workspaces.
+fn first_workspace<'a>(roles: &'a [String], own: &'a str) -> &'a str {
+    let ranked = roles.iter().map(|text| {
+        let (role, workspace) = text.split_once('@').unwrap_or((text, "*"));
+        let rank = ["reader", "maintainer", "editor", "admin"]
+            .iter()
+            .position(|known| *known == role);
+        let workspace = if workspace == "*" { own } else { workspace };
+        (rank, workspace == own, workspace)
+    });
+    ranked.max().map_or(own, |(_, _, workspace)| workspace)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_colleague_starts_in_the_workspace_of_their_highest_role() {
+        for (roles, expected) in [
+            ("editor@team", "team"),
+            ("reader@* editor@team", "team"),
+            ("editor@own editor@team", "own"),
+            ("reader@*", "own"),
+            ("admin reader@team", "own"),
+        ] {
+            let roles = Vec::from_iter(roles.split(' ').map(str::to_owned));
+            assert_eq!(first_workspace(&roles, "own"), expected, "{roles:?}");
+        }
+    }
+}

@@ -1,0 +1,135 @@
+//! `evermint person`: from an invitation to the removal, and across a restore.
+
+use reqwest::StatusCode;
+use reqwest::redirect::Policy;
+
+use crate::operations::Host;
+use crate::test_env::{ADMIN_TOKEN, TIMEOUT, TestEnv, cli};
+
+fn words(line: &str) -> Vec<&str> {
+    line.split(' ').collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_colleague_works_with_the_printed_line_until_they_are_removed() {
+    let env = TestEnv::start_with(Some(ADMIN_TOKEN), |_, _| {}).await;
+    env.run_ok(&words(
+        "provider create crm --type generic --credential KEY=value --workspace team",
+    ));
+    let added = env.run_ok(&words(
+        "person add alice --role editor@team --out alice.token",
+    ));
+    let token = std::fs::read_to_string(env.path().join("alice.token")).unwrap();
+    assert!(token.starts_with("evermint-person-"));
+
+    let home = tempfile::tempdir().unwrap();
+    std::fs::write(home.path().join("alice.token"), &token).unwrap();
+    let colleague = cli().at_home(home.path()).in_dir(home.path());
+    let line = added.out.lines().last().unwrap().trim();
+    colleague
+        .run(line.strip_prefix("evermint ").unwrap())
+        .succeeds();
+    let run = "agent run --provider crm -- true";
+    colleague.run(run).succeeds();
+    colleague
+        .run("sandbox create box --provider crm")
+        .succeeds();
+    colleague
+        .run("person add accomplice --role admin --out accomplice.token")
+        .fails_with(1, "role 'admin' required");
+
+    let http = reqwest::Client::builder()
+        .no_proxy()
+        .redirect(Policy::none())
+        .build()
+        .unwrap();
+    let url = |path: &str| format!("{}/{path}", env.console_url().trim_end_matches('/'));
+    let login = http
+        .post(url("login"))
+        .header("origin", url("").trim_end_matches('/'))
+        .header("content-type", "application/x-www-form-urlencoded")
+        .body(format!("token={token}"));
+    let login = login.send().await.unwrap();
+    let cookie = login.headers()["set-cookie"].to_str().unwrap();
+    let cookie = cookie.split(';').next().unwrap();
+    let get = async |path| {
+        http.get(url(path))
+            .header("cookie", cookie)
+            .send()
+            .await
+            .unwrap()
+    };
+    let page = get("").await.text().await.unwrap();
+    assert!(
+        page.contains("person:alice") && page.contains("crm"),
+        "{page}"
+    );
+    let events = get("events").await;
+    assert_eq!(events.status(), StatusCode::OK);
+
+    let listed = env.run_ok(&["person", "list"]);
+    assert!(listed.out.contains("editor@team"), "{listed:?}");
+    assert!(
+        !env.run_ok(&["export", "--all-workspaces"])
+            .out
+            .contains("alice")
+    );
+
+    let removed = env.run_ok(&["person", "remove", "alice"]);
+    let start = "person alice removed\n\
+                 these keep working; end those that you do not need:\n  \
+                 sandbox team/box (created by alice): `evermint sandbox delete box --workspace team";
+    assert!(removed.out.starts_with(start), "{removed:?}");
+
+    let refused = colleague.run(run).fails_with(1, "its person was removed");
+    assert!(
+        get("").await.headers()["location"]
+            .as_bytes()
+            .starts_with(b"/login")
+    );
+    let ended = tokio::time::timeout(TIMEOUT, events.text()).await;
+    ended.expect("the open page learns of the removal").unwrap();
+
+    let audit = env.run_ok(&["audit", "export"]);
+    assert!(audit.out.contains("person:alice"), "{audit:?}");
+    for result in [added, listed, removed, refused, audit] {
+        assert!(!format!("{result:?}").contains("evermint-person-"));
+    }
+    env.stop().await;
+}
+
+#[test]
+fn a_restore_brings_nobody_back_until_an_admin_resumes_them() {
+    let host = Host::new()
+        .with("EVERMINT_ADMIN_TOKEN_FILE", "admin")
+        .with("EVERMINT_LOG", "debug");
+    host.run("evermint cluster init --data-dir old --kek-out kek --admin-token-out admin");
+    let old = host.serve("--data-dir old");
+    host.run(
+        "evermint person add leaver --role admin --out leaver
+         evermint person add stayer --role reader@* --out stayer
+         evermint cluster backup --out backup
+         evermint whoami --admin-token-file leaver
+         evermint person remove leaver",
+    );
+    host.refused("evermint whoami --admin-token-file leaver");
+    drop(old);
+    host.refused("grep -rl -f leaver log old backup");
+
+    let restored = host.run("evermint cluster restore backup --kek-file kek --data-dir new");
+    assert!(restored.contains("2 people are suspended"), "{restored}");
+    let _new = host.serve("--data-dir new");
+    let refused = host.refused("evermint person update leaver --resume --admin-token-file leaver");
+    assert!(
+        refused.contains("the access of leaver is suspended"),
+        "{refused}"
+    );
+
+    // Neither other changes nor a new token end a suspension.
+    let updated = host.run("evermint person update stayer --ttl 30d --out stayer");
+    assert!(updated.contains("stayer is suspended"), "{updated}");
+    host.refused("evermint whoami --admin-token-file stayer");
+
+    host.run("evermint person update stayer --resume; evermint whoami --admin-token-file stayer");
+    host.refused("evermint whoami --admin-token-file leaver");
+}
