@@ -200,6 +200,8 @@ pub enum Feature {
     AnnouncedReaders,
     /// People, and their personal tokens.
     People,
+    /// A refused connection that nobody reads waits for minutes before its first retry.
+    RareConnectionRetries,
 }
 
 impl Feature {
@@ -269,7 +271,7 @@ impl Feature {
             | Self::BatchedReschedules
             | Self::PackedRecords
             | Self::AnnouncedReaders => LEVEL_11,
-            Self::People => LEVEL_12,
+            Self::People | Self::RareConnectionRetries => LEVEL_12,
         }
     }
 }

@@ -27,7 +27,7 @@ impl Tx<'_> {
         settle(&mut credential, ticket.id, TicketEnd::Failed);
 
         // Below feature level 5, a changed client secret is stored untested. If the issuer refuses
-        // it, the previous one is restored, and the failure does not count.
+        // it, the previous one is restored with its schedule, and the failure does not count.
         let is_undone = self.undo_amendment(&mut refresh, ticket, failure);
         let is_audited = is_undone || needs_audit_record(&refresh, failure);
         if !is_undone {

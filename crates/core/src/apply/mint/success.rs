@@ -60,7 +60,7 @@ impl Tx<'_> {
         self.check_shrinking(&mut refresh, Ok(mint));
 
         credential.refresh = Some(refresh);
-        let template_of_login = is_login.then(|| credential.client_source());
+        let connector_of_login = is_login.then(|| credential.client_source());
         self.put_credential(credential);
         self.audit_mint(id, ticket, MintEnd::Committed(generation));
 
@@ -69,11 +69,12 @@ impl Tx<'_> {
         self.apply_waiting(id);
         self.continue_test(id);
 
-        // If no user was left to test a connector's change, the one who has just logged in can.
-        if let Some(template_id) = template_of_login {
+        // A few users, the *canaries*, test a change of their connector's OAuth client. If none of
+        // them is left, the user who has just logged in takes over.
+        if let Some(connector) = connector_of_login {
             let connection = self.state.providers.get(&id.provider);
             let user = connection.and_then(|connection| connection.user()).cloned();
-            self.replace_lost_canaries(&template_id, user.as_ref());
+            self.replace_lost_canaries(&connector, user.as_ref());
         }
         Ok(Done::Committed(generation))
     }
@@ -114,6 +115,7 @@ impl Tx<'_> {
             outputs: mint.outputs.clone().into(),
             issued_at: ticket.granted_at,
             expires_at: lifetime_ms.map(|ms| ticket.granted_at + Duration::from_millis(ms)),
+            // Only an operator gives an expiry as a date.
             expires_by_date: false,
             refusal: None,
             generation: credential.generation,

@@ -39,6 +39,10 @@ impl Scheduler<'_> {
         self.state.has(Feature::PromptRefusals)
     }
 
+    pub(super) fn has_rare_connection_retries(&self) -> bool {
+        self.state.has(Feature::RareConnectionRetries)
+    }
+
     pub(super) fn slows_futile_runs(&self) -> bool {
         self.state.has(Feature::RareCommandRuns) || self.refresh.config.key_interval().is_none()
     }

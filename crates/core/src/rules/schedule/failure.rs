@@ -14,6 +14,8 @@ use crate::time::{UnixMs, millis};
 
 /// The longest pause between two retries of refused material that nobody reads.
 const REFUSAL_PAUSE_MAX: Duration = Duration::from_secs(86_400);
+/// The shortest such pause for a connection. Users often revoke their grants on purpose (G16).
+const CONNECTION_PAUSE_MIN: Duration = Duration::from_secs(300);
 /// How long a refused client or request is retried if its material is not safe to retry for good.
 /// Entra refuses new client secrets for up to two minutes, and good ones now and then.
 const REFUSAL_CONFIRMATION: Duration = Duration::from_secs(600);
@@ -152,7 +154,8 @@ impl Scheduler<'_> {
     }
 
     /// The retry of refused material if nobody reads it, and the limit for readers. The pause is as
-    /// long as the refusal has lasted, plus up to a tenth, but ends before a valid token expires.
+    /// long as the refusal has lasted, plus up to a tenth. It ends before a valid token expires,
+    /// except for a connection, which needs a token only when somebody reads it.
     fn retry_refused(
         &self,
         credential: &Credential,
@@ -163,10 +166,19 @@ impl Scheduler<'_> {
         let mut backoff = self.backoff(BackoffCause::Refused { since }, failure);
         backoff.is_announced = self.has_prompt_refusals();
 
-        let pause_ms = millis(self.now.since(since).min(REFUSAL_PAUSE_MAX));
+        let is_connection =
+            self.refresh.connector().is_some() && self.has_rare_connection_retries();
+        let pause_min = if is_connection {
+            CONNECTION_PAUSE_MIN
+        } else {
+            Duration::ZERO
+        };
+        let pause_ms = millis(self.now.since(since).clamp(pause_min, REFUSAL_PAUSE_MAX));
         let salt = ("refusal", credential.attempt.0);
         let mut retry_at = self.in_ms(pause_ms + jitter(&credential.id, salt, pause_ms / 10));
-        if let Some(token) = served(credential).filter(|token| self.now < token.expires_at) {
+        if let Some(token) = served(credential).filter(|token| self.now < token.expires_at)
+            && !is_connection
+        {
             retry_at = retry_at.min(token.mandatory_from());
         }
         retry_at = retry_at.max(backoff.earliest_retry);
