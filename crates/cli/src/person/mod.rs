@@ -88,12 +88,12 @@ impl PersonCommand {
         require_level(client, LEVEL_12, "0.1.11", "people").await?;
 
         match self {
-            Self::Add(args) => add(args, options, client).await,
+            Self::Add(args) => Box::pin(add(args, options, client)).await,
             Self::List => {
                 let request = v1::ListPeopleRequest::default();
                 client.out.show(&client.gateways.read(request).await?)
             }
-            Self::Update(args) => update(args, options, client).await,
+            Self::Update(args) => Box::pin(update(args, options, client)).await,
             Self::Remove { name } => {
                 let request = v1::RemovePersonRequest { name: name.clone() };
                 let response = client.gateways.write_again(request).await?;

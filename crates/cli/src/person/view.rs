@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use evermint_core::person::CALLER_PREFIX;
 use evermint_core::suggest;
 use evermint_core::suggestion::Suggestion;
 use evermint_proto::v1;
@@ -127,7 +128,7 @@ impl Render for RemovalView {
         }
         page.line(format!(
             "replace the API keys that {name} could read as an editor; {} shows what they did",
-            hint!("audit --who person:{}", name)
+            hint!("audit --who {}", format!("{CALLER_PREFIX}{name}"))
         ));
     }
 }

@@ -120,10 +120,9 @@ fn a_restore_brings_nobody_back_until_an_admin_resumes_them() {
     assert!(restored.contains("2 people are suspended"), "{restored}");
     let _new = host.serve("--data-dir new");
     let refused = host.refused("evermint person update leaver --resume --admin-token-file leaver");
-    assert!(
-        refused.contains("the access of leaver is suspended"),
-        "{refused}"
-    );
+    let expected = "the access of leaver is suspended, because the cluster was restored; an admin \
+                    can resume it with `evermint person update leaver --resume`";
+    assert!(refused.contains(expected), "{refused}");
 
     // Neither other changes nor a new token end a suspension.
     let updated = host.run("evermint person update stayer --ttl 30d --out stayer");

@@ -30,14 +30,17 @@ pub fn explain(url: &str, status: &Status) -> anyhow::Error {
 /// Like [`explain`], with a remedy for a refused `login`.
 pub(super) fn explain_for(url: &str, status: &Status, login: Option<&Login>) -> anyhow::Error {
     let message = text_or(status.message(), status.code().description());
-    let quotes_issuer = Reason::from_status(status).is_some_and(Reason::quotes_issuer);
+    let reason = Reason::from_status(status);
+    let quotes_issuer = reason.is_some_and(Reason::quotes_issuer);
+    // The remedy for such a token is an admin's command, which must not get this caller's options.
+    let is_for_admin = matches!(reason, Some(Reason::TokenExpired | Reason::TokenRevoked));
     let origin = if hints::goes_without_saying(url) {
         String::new()
     } else {
         format!(" (gateway {url})")
     };
     let problem = match field_errors(status).as_slice() {
-        [] if quotes_issuer => format!("{message}{origin}"),
+        [] if quotes_issuer || is_for_admin => format!("{message}{origin}"),
         [] => format!("{}{origin}", hints::target().complete(message)),
         [problem] => format!("{problem}{origin}"),
         problems => {
@@ -62,6 +65,10 @@ fn remedy(url: &str, status: &Status, login: Option<&Login>) -> Option<String> {
     let has_reason = status.metadata().contains_key(REASON);
 
     let advice: &str = match (status.code(), Reason::from_status(status)) {
+        // People belong to no workspace.
+        (Code::NotFound, _) if status.message().starts_with("person ") => {
+            &format!("{} shows the existing names", hint!("person list"))
+        }
         (Code::NotFound, _) => &match list_command(status.message()) {
             Some(list) => {
                 format!("check the name and the --workspace; {list} shows the existing names")

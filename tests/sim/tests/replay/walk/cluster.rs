@@ -294,11 +294,11 @@ fn change_person(walk: &mut Walk<'_>) -> Option<Command> {
     let roles = BTreeSet::from([walk.rng.pick(&["admin", "editor@default"]).to_owned()]);
     let token = ClientSecret::new(&walk.rng.roll().to_be_bytes()).digest;
     let expires_at = walk.near_date();
-    let people = walk.state().people.keys().cloned().collect();
+    let name = super::name(walk.rng.pick(&["ann", "bob"]));
 
-    Some(match (walk.choose(people), walk.rng.below(3)) {
-        (Some(name), 0) => Command::RemovePerson(RemovePerson { name }),
-        (Some(name), 1) => Command::UpdatePerson(UpdatePerson {
+    Some(match walk.rng.below(3) {
+        0 => Command::RemovePerson(RemovePerson { name }),
+        1 => Command::UpdatePerson(UpdatePerson {
             name,
             roles: walk.sometimes(500, roles),
             token: walk.sometimes(500, token),
@@ -306,7 +306,7 @@ fn change_person(walk: &mut Walk<'_>) -> Option<Command> {
             resume: walk.rng.chance(500),
         }),
         _ => Command::AddPerson(AddPerson {
-            name: walk.new_name(),
+            name,
             roles,
             token,
             expires_at,
