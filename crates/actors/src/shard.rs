@@ -149,8 +149,10 @@ impl ShardState {
             && self.app.owns(&state, credential.shard)
             && let Some((connector, (due_at, _))) = credential.connector().zip(credential.due())
             && due_at <= self.app.view.now()
+            && let Some(refresh) = &credential.refresh
         {
-            self.backlog.add(connector, due_at, id);
+            self.backlog
+                .add(connector, &refresh.config.token_url, due_at, id);
             return Ok(());
         }
         self.start(myself, id).await
