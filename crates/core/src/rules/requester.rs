@@ -9,6 +9,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 use crate::backoff::BackoffCause;
 use crate::credential::{Credential, RefreshConfig};
 use crate::id::Workspace;
+use crate::strategy::ReplayPolicy;
 
 /// The credential behind a request to an issuer.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -20,6 +21,8 @@ pub struct Requester {
     /// Whether its last mint failed in a way that its own material may have caused. Such
     /// credentials have separate breakers, so that their retries do not hold back the others.
     pub is_suspect: bool,
+    /// Whether its grant can be lost with a response, because its refresh token is single-use.
+    pub risks_grant: bool,
 }
 
 impl Requester {
@@ -35,6 +38,7 @@ impl Requester {
             workspace: credential.workspace.clone(),
             app: xxh3_64_with_seed(client.as_bytes(), xxh3_64(config.token_url.as_bytes())),
             is_suspect,
+            risks_grant: config.strategy.consumes_material() && config.replay != ReplayPolicy::Safe,
         }
     }
 }

@@ -468,13 +468,26 @@ impl IssuerPermit {
         Arc::ptr_eq(&self.limiter, limiter)
     }
 
-    /// The issuer answered.
-    pub(crate) fn succeeded(mut self) {
-        self.probed.clear();
+    /// Whether the request's grant can be lost with its response.
+    pub(crate) fn risks_grant(&self) -> bool {
+        self.requester.as_ref().is_some_and(|r| r.risks_grant)
+    }
+
+    /// The issuer has granted the request.
+    pub(crate) fn succeeded(self) {
+        self.responded(ScopedBreakers::succeeded);
+    }
+
+    /// The issuer has refused the request. If a breaker stays open, the next mint probes it.
+    pub(crate) fn refused(self) {
+        self.responded(ScopedBreakers::refused);
+    }
+
+    fn responded(self, count: fn(&mut ScopedBreakers, Option<&Requester>) -> bool) {
         if let Some(share) = &self.share {
             share.set_responded(true);
         }
-        let has_recovered = locked(&self.limiter.breakers).succeeded(self.requester.as_ref());
+        let has_recovered = count(&mut locked(&self.limiter.breakers), self.requester.as_ref());
         if has_recovered {
             tracing::info!(issuer = self.limiter.issuer, "issuer has recovered");
         }

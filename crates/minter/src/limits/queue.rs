@@ -4,7 +4,9 @@
 //! [`QueueHead`].
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use evermint_core::id::Workspace;
 use evermint_core::priority::Priority;
@@ -15,7 +17,15 @@ use tokio::sync::oneshot;
 /// Otherwise, a long overload would let unused grants expire.
 const TURNS_PER_LAST: u32 = 20;
 
-/// Orders the waiters of one workspace; the smallest is first.
+/// A token that expires within this time is replaced before any reader is served.
+const EXPIRY_MARGIN: Duration = Duration::from_secs(10);
+
+/// The waits after which an awaited mint is passed over. Its reader gives up after ten seconds, and
+/// counts as waiting for three more. A mint that is still awaited later has another reader.
+const TOO_LATE: Range<Duration> = Duration::from_secs(5)..Duration::from_secs(15);
+
+/// Orders the waiters of one workspace; the smallest is first, except during an [overload](next_in).
+/// An awaited mint is needed from the time at which it joins the queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Urgency {
     pub(crate) priority: Priority,
@@ -31,7 +41,7 @@ struct QueueState {
     /// Whether a [`QueueHead`] exists.
     is_taken: bool,
     /// The waiters of each workspace: by urgency, and then by arrival.
-    lanes: BTreeMap<Workspace, BTreeMap<(Urgency, u64), Waiter>>,
+    lanes: BTreeMap<Workspace, BTreeMap<Key, Waiter>>,
     /// The workspaces with a lane; the first one is next.
     order: VecDeque<Workspace>,
     /// The waiters with the lowest priority, by arrival.
@@ -43,7 +53,7 @@ struct QueueState {
     next_pick: Pick,
 }
 
-/// Which waiter of a workspace gets the next turn. `ByUrgency` always picks the most urgent one.
+/// Which waiter of a workspace gets the next turn. `ByUrgency` picks it with [`next_in`].
 /// The other two variants alternate, in a queue from [`UrgencyQueue::from_both_ends`].
 #[derive(Clone, Copy, Debug, Default)]
 enum Pick {
@@ -54,6 +64,43 @@ enum Pick {
 }
 
 type Waiter = oneshot::Sender<QueueHead>;
+
+/// A waiter's urgency, and the number of its arrival.
+type Key = (Urgency, u64);
+
+/// The waiter that a lane sends next.
+///
+/// If readers arrive faster than the issuer mints, the oldest has always just left, and their mints
+/// would hold back all others. So expiring tokens and younger readers pass it.
+fn next_in(lane: &BTreeMap<Key, Waiter>) -> Option<Key> {
+    let from = |priority, needed_by| {
+        let urgency = Urgency {
+            priority,
+            needed_by,
+        };
+        (urgency, 0)
+    };
+    let first_from = |key| lane.range(key..).next().map(|(key, _)| *key);
+
+    let first = *lane.keys().next()?;
+    let mut awaited = lane.range(..from(Priority::Scheduled, UnixMs(0)));
+    let Some(((newest, _), _)) = awaited.next_back() else {
+        return Some(first);
+    };
+
+    // During an overload, the newest reader has only just arrived.
+    let now = newest.needed_by;
+    let expiring = first_from(from(Priority::Scheduled, now)).filter(|(urgency, _)| {
+        urgency.priority == Priority::Scheduled && urgency.needed_by.since(now) <= EXPIRY_MARGIN
+    });
+    if expiring.is_some() {
+        expiring
+    } else if TOO_LATE.contains(&now.since(first.0.needed_by)) {
+        first_from(from(Priority::Awaited, now.minus(TOO_LATE.start)))
+    } else {
+        Some(first)
+    }
+}
 
 /// Where a waiter stands.
 enum Place {
@@ -120,7 +167,7 @@ impl QueueState {
         let workspace = self.order.pop_front()?;
         let lane = self.lanes.get_mut(&workspace)?;
         let (_, next) = match self.next_pick {
-            Pick::ByUrgency => lane.pop_first()?,
+            Pick::ByUrgency => lane.remove_entry(&next_in(lane)?)?,
             Pick::MostUrgent => {
                 self.next_pick = Pick::LeastUrgent;
                 lane.pop_first()?

@@ -8,6 +8,10 @@
 //! A rate limit (429) counts only for its app. It pauses that app's requests too, but is no outage:
 //! its credentials do not move to other replicas, and readers do not shorten the pause.
 //!
+//! A refusal usually shows that the issuer works. But an issuer that loses the new refresh tokens
+//! also refuses the spent ones. So once a failure may have cost a grant, only a token closes the
+//! breaker.
+//!
 //! A credential is [*suspect*](Requester::is_suspect) if its last mint failed in a way that its own
 //! material may have caused. Suspect credentials have a second set of these breakers. Their retries
 //! can fail for days, and must not use up the probes of the other credentials.
@@ -90,6 +94,8 @@ struct Failing {
     queue: Arc<UrgencyQueue>,
     /// Whether the last failure was a rate limit.
     is_throttled: bool,
+    /// Whether one of the failed requests may have spent a single-use refresh token.
+    has_risked_grant: bool,
 }
 
 impl ScopedBreakers {
@@ -223,6 +229,14 @@ impl ScopedBreakers {
         was_failing
     }
 
+    /// Like [`succeeded`](Self::succeeded), but changes nothing if the failures of one of the
+    /// request's breakers may have cost grants.
+    pub(crate) fn refused(&mut self, requester: Option<&Requester>) -> bool {
+        let has_risked_grant = |scope| self.failing.get(&scope).is_some_and(|f| f.has_risked_grant);
+        let mut both_sets = scopes_in_set(requester, false).chain(scopes_in_set(requester, true));
+        !both_sets.any(has_risked_grant) && self.succeeded(requester)
+    }
+
     /// Counts a failed request. `blamed` is the requester that may have caused the failure, or
     /// `None` if it counts for the whole issuer. `probed` is the result of [`enter`](Self::enter)
     /// for the request. Returns the longest pause of the breakers that it has opened.
@@ -250,6 +264,7 @@ impl ScopedBreakers {
         for scope in counted {
             let failing = self.entry(scope);
             failing.is_throttled = false;
+            failing.has_risked_grant |= blamed.is_some_and(|blamed| blamed.risks_grant);
             longest = longest.max(failing.breaker.failed(now));
         }
         longest
@@ -260,6 +275,7 @@ impl ScopedBreakers {
             breaker: Breaker::new(self.rules),
             queue: Arc::new(UrgencyQueue::from_both_ends()),
             is_throttled: false,
+            has_risked_grant: false,
         })
     }
 

@@ -3,14 +3,17 @@
 //! received.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::time::{Duration, Instant};
 
-use evermint_core::mint::{Failure, FailureClass};
+use evermint_core::id::Workspace;
+use evermint_core::mint::{Failure, FailureClass, MintDeadline};
+use evermint_core::requester::Requester;
 use tokio::net::TcpListener;
 
 use crate::support::{
-    Deadline, EndsAtAsk, EndsAtWrite, EndsWhenTold, Issuer, Reply, Stepped, Unconfirmed, http,
-    json, minter, refresh,
+    Deadline, EndsAtAsk, EndsAtWrite, EndsWhenTold, Issuer, Reply, Seen, Stepped, Unconfirmed,
+    http, json, minter, refresh,
 };
 
 const TOKEN: &str = r#"{"access_token":"at-1","token_type":"Bearer","expires_in":60}"#;
@@ -295,4 +298,57 @@ async fn an_issuer_that_is_down_is_left_alone() {
             .is_some_and(|ms| (50_000..=60_000).contains(&ms))
     );
     assert_eq!(issuer.seen().len(), 3);
+}
+
+/// A deadline of a mint with a single-use refresh token.
+struct SingleUse(Requester);
+
+impl MintDeadline for SingleUse {
+    fn passed(&self) -> bool {
+        false
+    }
+    fn remaining(&self) -> Duration {
+        Duration::from_secs(20)
+    }
+    fn requester(&self) -> Option<&Requester> {
+        Some(&self.0)
+    }
+}
+
+#[tokio::test]
+async fn refusals_between_lost_responses_do_not_keep_the_breaker_closed() {
+    let losses = [
+        Reply::Raw(json(504, "{}")),
+        Reply::Raw(http(200, "", "<html>Back soon</html>")),
+        Reply::Raw(http(200, "", "")),
+        Reply::Close,
+    ];
+    let refusals = [
+        json(400, r#"{"error":"invalid_grant"}"#),
+        json(200, r#"{"error":"bad_refresh_token"}"#),
+    ];
+    let deadline = Arc::new(SingleUse(Requester {
+        workspace: Workspace::default_workspace(),
+        app: 0,
+        is_suspect: false,
+        risks_grant: true,
+    }));
+
+    for loss in &losses {
+        for refusal in &refusals {
+            let replies = [loss.clone(), Reply::Raw(refusal.clone())];
+            let count = AtomicUsize::new(0);
+            let choose = move |_: &Seen| replies[count.fetch_add(1, SeqCst) % 2].clone();
+            let issuer = Issuer::start(Reply::Choose(Arc::new(choose))).await;
+            let minter = minter(|c| {
+                c.breaker_failures = 3;
+                c.breaker_backoff_ms = 60_000;
+            });
+
+            for _ in 0..10 {
+                class(refresh(&minter, &issuer.url, Arc::clone(&deadline) as _).await);
+            }
+            assert_eq!(issuer.seen().len(), 5);
+        }
+    }
 }

@@ -259,13 +259,7 @@ impl Transport {
         // issuer, so its permit is only dropped.
         match outcome {
             Some(Ok(answer)) => {
-                if answer.status.is_server_error() {
-                    permit.failed();
-                } else if answer.status == reqwest::StatusCode::TOO_MANY_REQUESTS {
-                    permit.throttled();
-                } else {
-                    permit.succeeded();
-                }
+                answer.report_to(permit);
                 Ok(answer)
             }
             Some(Err(error)) => match find_cause::<NotWritten>(&error) {

@@ -7,11 +7,13 @@ use evermint_core::refresh::RETRY_AFTER_MAX_MS;
 use flate2::read::{GzDecoder, ZlibDecoder};
 use http::header::{CONTENT_ENCODING, DATE, RETRY_AFTER};
 use http::{HeaderMap, HeaderValue, StatusCode};
+use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::Value;
 use zeroize::Zeroizing;
 
 use crate::http::form::append;
+use crate::limits::issuer_limiter::IssuerPermit;
 use crate::oauth::lifetime;
 
 /// Maximum size of a response body in bytes.
@@ -59,6 +61,21 @@ impl IssuerResponse {
         lifetime::from_field(&Value::from(reset), self.now())
     }
 
+    /// Tells the circuit breakers what this response shows about the issuer.
+    pub(super) fn report_to(&self, permit: IssuerPermit) {
+        // A gateway can answer with a page of its own, after the issuer has replaced the token.
+        let is_page = |body: &[u8]| matches!(body.trim_ascii_start().first(), None | Some(b'<'));
+        let body = self.body.as_ref().map_or(&[][..], |body| body.as_slice());
+
+        match self.status.as_u16() {
+            200..=299 if permit.risks_grant() && is_page(body) => permit.failed(),
+            200..=299 if !has_only_error(body) => permit.succeeded(),
+            429 => permit.throttled(),
+            500..=599 => permit.failed(),
+            _ => permit.refused(),
+        }
+    }
+
     fn header(&self, name: &str) -> Option<&str> {
         self.headers.get(name)?.to_str().ok().map(str::trim)
     }
@@ -72,6 +89,18 @@ impl IssuerResponse {
     pub fn date(&self) -> Option<SystemTime> {
         lifetime::http_date(self.headers.get(DATE)?.to_str().ok()?)
     }
+}
+
+/// Whether a body names an error and has no token. GitHub and Slack refuse with the status 200.
+fn has_only_error(body: &[u8]) -> bool {
+    #[derive(Deserialize)]
+    struct Fields<'a> {
+        error: &'a str,
+        access_token: Option<IgnoredAny>,
+    }
+
+    serde_json::from_slice::<Fields<'_>>(body)
+        .is_ok_and(|fields| !fields.error.is_empty() && fields.access_token.is_none())
 }
 
 impl std::fmt::Debug for IssuerResponse {

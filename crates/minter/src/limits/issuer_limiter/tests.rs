@@ -20,6 +20,7 @@ fn requester(workspace: &str, app: u64) -> Requester {
         workspace: workspace.parse().unwrap(),
         app,
         is_suspect: false,
+        risks_grant: false,
     }
 }
 

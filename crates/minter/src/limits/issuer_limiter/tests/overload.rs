@@ -1,5 +1,6 @@
 //! The order of mints while more are due than the issuer admits, and the requests of an outage.
 
+use evermint_core::priority::READER_TIMEOUT;
 use tokio::task::JoinSet;
 
 use super::*;
@@ -131,4 +132,141 @@ async fn rate_limits_are_no_outage_and_hold_back_no_other_app() {
     let is_paused = |app| limiter.peek(scopes(Some(&requester("a", app)))).is_err();
     assert!(is_paused(19));
     assert!(!is_paused(20));
+}
+
+fn single_use(app: u64) -> Requester {
+    Requester {
+        risks_grant: true,
+        ..requester("a", app)
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_issuer_that_loses_every_new_token_costs_the_mints_in_flight_and_one_grant_per_probe() {
+    // One probe every 30 seconds, or every 5 while readers wait.
+    for (priority, probes) in [(Priority::Background, 25), (Priority::Awaited, 122)] {
+        for (apps, has_revoked) in [(1, false), (1, true), (2_000, false), (2_000, true)] {
+            let limiter = limiters(|_| ()).for_issuer("issuer");
+            let lost = Arc::new(AtomicUsize::new(0));
+            let mut mints = JoinSet::new();
+            for n in 0..2_000 {
+                let (limiter, lost) = (Arc::clone(&limiter), Arc::clone(&lost));
+                mints.spawn(async move {
+                    let mut user = single_use(n % apps);
+                    if n % 2 == 0 || !has_revoked {
+                        let permit = Arc::clone(&limiter).admit(user.clone(), urgency(priority, n));
+                        let permit = permit.await;
+                        lost.fetch_add(1, Ordering::SeqCst);
+                        sleep(LATENCY).await;
+                        permit.failed();
+                        user.is_suspect = true;
+                    }
+                    limiter.admit(user, urgency(priority, n)).await.refused();
+                });
+            }
+
+            sleep(Duration::from_secs(600)).await;
+            let lost = lost.load(Ordering::SeqCst);
+            assert!(
+                lost <= 16 + 5 + probes,
+                "{priority:?}, {apps} apps, {has_revoked}: {lost}"
+            );
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_issuer_that_loses_one_response_in_a_hundred_keeps_its_rate() {
+    let limiter = limiters(|c| c.requests_per_minute = 6_000).for_issuer("issuer");
+    let began = Instant::now();
+    for n in 0..2_000 {
+        let permit = Arc::clone(&limiter).admit(single_use(0), scheduled(n));
+        match n % 100 {
+            0 => permit.await.failed(),
+            1..50 => permit.await.refused(),
+            _ => permit.await.succeeded(),
+        }
+    }
+    assert!(began.elapsed() <= Duration::from_secs(20));
+}
+
+#[tokio::test(start_paused = true)]
+async fn revoked_grants_keep_no_reader_waiting_after_an_outage() {
+    let limiter = limiters(|_| ()).for_issuer("issuer");
+    for _ in 0..5 {
+        let permit = Arc::clone(&limiter).admit(single_use(0), scheduled(0));
+        permit.await.failed();
+    }
+    let mut revoked = JoinSet::new();
+    for n in 0..2_000 {
+        let permit = Arc::clone(&limiter).admit(single_use(0), urgency(Priority::Background, n));
+        revoked.spawn(async {
+            let permit = permit.await;
+            sleep(LATENCY).await;
+            permit.refused();
+        });
+    }
+    sleep(Duration::from_secs(10)).await;
+
+    let wait = time_until_admitted(&limiter, Priority::Awaited).await;
+    assert!(wait < Duration::from_secs(4), "{wait:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_overload_costs_only_the_excess_of_first_reads_and_no_token_in_use() {
+    const READER_WAIT: Duration = Duration::from_secs(10);
+
+    // The issuer allows ten mints per second, and services need one of them.
+    for reads_per_second in [12, 20, 100] {
+        let limiter = limiters(|c| c.requests_per_minute = 600).for_issuer("issuer");
+        let began = Instant::now();
+        let (mut readers, mut services) = (JoinSet::new(), JoinSet::new());
+        for n in 0..180 * reads_per_second {
+            sleep_until(began + Duration::from_secs(1) * n / reads_per_second).await;
+            let (asked_at, now) = (Instant::now(), millis(began.elapsed()));
+            let mint = |urgency| {
+                let permit = Arc::clone(&limiter).admit(requester("a", 0), urgency);
+                async move {
+                    permit.await.succeeded();
+                    asked_at.elapsed()
+                }
+            };
+
+            let read = mint(urgency(Priority::Awaited, now));
+            let is_counted = n >= 60 * reads_per_second && n < 160 * reads_per_second;
+            readers.spawn(async move {
+                let wait = tokio::time::timeout(READER_WAIT + READER_TIMEOUT, read).await;
+                is_counted && wait.is_ok_and(|wait| wait < READER_WAIT)
+            });
+            if n % reads_per_second == 0 {
+                services.spawn(mint(scheduled(now + 30_000)));
+            }
+        }
+
+        let served = readers.join_all().await.into_iter().filter(|&s| s).count();
+        assert!(served >= 900 * 9 / 10, "{reads_per_second}: {served}");
+        let longest = services.join_all().await.into_iter().max().unwrap();
+        assert!(longest < Duration::from_secs(29), "{longest:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_reader_who_keeps_asking_gets_a_turn_during_an_overload() {
+    let limiter = limiters(|c| c.requests_per_minute = 600).for_issuer("issuer");
+    let began = Instant::now();
+    let mut mints = JoinSet::new();
+    for _ in 0..6_000 {
+        sleep(Duration::from_millis(10)).await;
+        let (asked_at, now) = (Instant::now(), millis(began.elapsed()));
+        let permit = Arc::clone(&limiter).admit(requester("a", 0), urgency(Priority::Awaited, now));
+        let patience = if now % 1_000 == 70 { 600 } else { 13 };
+        mints.spawn(async move {
+            let permit = tokio::time::timeout(Duration::from_secs(patience), permit).await;
+            permit.map(IssuerPermit::succeeded).ok();
+            asked_at.elapsed()
+        });
+    }
+
+    let longest = mints.join_all().await.into_iter().max().unwrap();
+    assert!(longest < Duration::from_secs(17), "{longest:?}");
 }
