@@ -90,7 +90,7 @@ struct AuditListArgs {
     #[arg(long, value_enum)]
     kind: Option<EventKindArg>,
     /// Only events of callers whose name starts with this text: admin-token, sandbox:ID, or an
-    /// email address.
+    /// email address. person:NAME needs the whole name.
     #[arg(long, value_name = "NAME")]
     who: Option<String>,
     /// Show records after this log position, oldest first. By default, the newest records are

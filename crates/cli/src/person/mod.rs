@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 use clap::{ArgGroup, Args, Subcommand};
+use evermint_core::person::{CALLER_PREFIX, TOKEN_PREFIX};
 use evermint_core::secret::Secret;
 use evermint_core::suggest;
 use evermint_core::version::LEVEL_12;
@@ -104,7 +105,7 @@ impl PersonCommand {
 }
 
 async fn add(args: PersonAddArgs, options: &ClientArgs, client: &ClientContext) -> Result<()> {
-    let file = OutputFile::new(&args.out, Content::Secret, &client.inputs)?;
+    let file = token_file(&args.out, &args.name, client)?;
     let request = v1::AddPersonRequest {
         name: args.name.clone(),
         roles: args.roles,
@@ -114,6 +115,7 @@ async fn add(args: PersonAddArgs, options: &ClientArgs, client: &ClientContext) 
     save_token(&file, response.token, &args.name)?;
 
     let person = response.person.unwrap_or_default();
+    note_empty_workspaces(&person.roles, client).await;
     let view = PersonView {
         invitation: Some(invite(&person, file.path(), options, client).await),
         person,
@@ -130,7 +132,9 @@ async fn update(
     options: &ClientArgs,
     client: &ClientContext,
 ) -> Result<()> {
-    let file = OutputFile::for_secret(args.out.as_deref(), &client.inputs)?;
+    let file = args.out.map(|out| token_file(&out, &args.name, client));
+    let file = file.transpose()?;
+    let changes_roles = !args.roles.is_empty();
     let request = v1::UpdatePersonRequest {
         name: args.name.clone(),
         roles: args.roles,
@@ -150,9 +154,56 @@ async fn update(
         save_token(&file, response.token, &args.name)?;
         view.invitation = Some(invite(&view.person, file.path(), options, client).await);
     }
+    if changes_roles {
+        note_empty_workspaces(&view.person.roles, client).await;
+        note(&format!(
+            "note: the sandboxes and clients that {} has created keep their access; {} shows them",
+            args.name,
+            hint!("audit --who {}", format!("{CALLER_PREFIX}{}", args.name))
+        ));
+    }
     client
         .out
         .report(&format!("person {} updated", args.name), &view)
+}
+
+/// The file for the token of the person `name`. A file that has a personal token is replaced only
+/// if it is named after them: it could otherwise be sent to the colleague whose name it has.
+fn token_file(path: &Path, name: &str, client: &ClientContext) -> Result<OutputFile> {
+    let has_token = path.is_file()
+        && evermint_files::read_token(path).is_ok_and(|text| text.starts_with(TOKEN_PREFIX));
+    let is_theirs = [path.file_name(), path.file_stem()].contains(&Some(name.as_ref()));
+    if has_token && !is_theirs {
+        return Err(advised(
+            format!(
+                "{} has a personal token, which may be somebody else's, so it is not overwritten",
+                path.display()
+            ),
+            "name another file, or remove this one first",
+        ));
+    }
+    OutputFile::new(path, Content::Secret, &client.inputs)
+}
+
+/// Workspaces are not created, so only their contents can reveal a misspelled name.
+async fn note_empty_workspaces(roles: &[String], client: &ClientContext) {
+    let request = v1::ListWorkspacesRequest::default();
+    let Ok(listed) = client.gateways.read(request).await else {
+        return;
+    };
+
+    for (_, workspace) in roles.iter().filter_map(|role| role.split_once('@')) {
+        let is_known = listed
+            .workspaces
+            .iter()
+            .any(|known| known.name == workspace);
+        if workspace != "*" && !is_known {
+            note(&format!(
+                "note: workspace {workspace} is empty; {} shows the others",
+                hint!("workspace list")
+            ));
+        }
+    }
 }
 
 /// The API would take 0 for "not given".
@@ -206,6 +257,7 @@ async fn invite(
         token_file: token_file.to_owned(),
         tls_ca: options.tls_ca.clone(),
         command: command.line(),
+        switch: suggest!("context use {}", context).to_string(),
     }
 }
 

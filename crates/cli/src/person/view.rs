@@ -30,6 +30,9 @@ pub(super) struct Invitation {
     pub(super) tls_ca: Option<PathBuf>,
     /// Works in a directory that has both files.
     pub(super) command: String,
+    /// The command that a colleague with another current context needs too.
+    #[serde(skip)]
+    pub(super) switch: String,
 }
 
 /// The result of `person remove`.
@@ -57,8 +60,8 @@ impl Render for PersonView {
             }
             page.line(format!(
                 "send {files} to {} over a private channel; in the directory where they keep what \
-                 you sent, they run:",
-                person.name
+                 you sent, they run this line, and then {} if they have another context:",
+                person.name, invitation.switch
             ));
             page.line(format!("  {}", invitation.command));
         }
@@ -127,7 +130,8 @@ impl Render for RemovalView {
             page.line(Cell::new(text, Tone::Warn));
         }
         page.line(format!(
-            "replace the API keys that {name} could read as an editor; {} shows what they did",
+            "if {name} was an editor or admin, replace the API keys that they could read; {} shows \
+             what they did",
             hint!("audit --who {}", format!("{CALLER_PREFIX}{name}"))
         ));
     }

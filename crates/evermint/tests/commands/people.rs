@@ -132,3 +132,30 @@ fn a_restore_brings_nobody_back_until_an_admin_resumes_them() {
     host.run("evermint person update stayer --resume; evermint whoami --admin-token-file stayer");
     host.refused("evermint whoami --admin-token-file leaver");
 }
+
+#[test]
+fn slips_of_an_admin_mix_up_no_colleagues() {
+    let host = Host::new().with("EVERMINT_ADMIN_TOKEN_FILE", "admin");
+    host.run("evermint cluster init --data-dir data --kek-out kek --admin-token-out admin");
+    let _replica = host.serve("--data-dir data");
+    host.run(
+        "evermint person add ki --role editor@default --out ki.token
+         evermint person add kim --role editor@default --out kim.token
+         evermint sandbox create of-ki --admin-token-file ki.token
+         evermint sandbox create of-kim --admin-token-file kim.token",
+    );
+
+    for command in ["add eve --role admin", "update ki"] {
+        let refused = host.refused(&format!("evermint person {command} --out kim.token"));
+        assert!(refused.contains("may be somebody else's"), "{refused}");
+    }
+    host.run("evermint whoami --admin-token-file kim.token | grep person:kim");
+    host.run("evermint person update kim --out kim.token");
+
+    let trail = host.run("evermint audit --who person:ki");
+    assert!(trail.contains("of-ki") && !trail.contains("kim"), "{trail}");
+
+    let changed = host.run("evermint person update kim --role reader@taem 2>&1");
+    assert!(changed.contains("workspace taem is empty"), "{changed}");
+    assert!(changed.contains("keep their access"), "{changed}");
+}

@@ -412,6 +412,16 @@ async fn a_removal_lists_what_keeps_working_and_deletes_none_of_it() {
     );
     assert_eq!(after.people.len(), before.people.len() - 1);
     watch(&harness, &running).await.unwrap();
+
+    // The list gets shorter as the admin works through it.
+    let revoke = v1::RevokeSandboxTokensRequest {
+        sandbox: "shared".to_owned(),
+        ..Default::default()
+    };
+    let revoked = tokens.revoke_sandbox_tokens(by(ADMIN, revoke)).await;
+    revoked.unwrap();
+    let repeated = remove(&harness, "al").await.unwrap();
+    assert_eq!(repeated.leftovers, removal.leftovers[..4]);
 }
 
 #[tokio::test]

@@ -131,6 +131,12 @@ fn remedy(url: &str, status: &Status, login: Option<&Login>) -> Option<String> {
             hint!("provider profile show TYPE")
         ),
         (_, Some(Reason::Unauthenticated)) => &login?.remedy(),
+        // The message names the command with which an admin repairs a personal token.
+        (_, Some(Reason::TokenExpired | Reason::TokenRevoked))
+            if status.message().contains("; an admin can ") =>
+        {
+            return None;
+        }
         (_, Some(Reason::TokenExpired | Reason::TokenRevoked)) => {
             "get a new token or certificate from where you got this one"
         }

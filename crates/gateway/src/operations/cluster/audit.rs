@@ -7,6 +7,7 @@ use evermint_core::audit::{AuditRecord, EventKind, Origin, RefusedCalls};
 use evermint_core::command::{Command, RecordDeniedCalls};
 use evermint_core::connector::UserId;
 use evermint_core::id::{CredentialKey, Name, Position, Workspace};
+use evermint_core::person::CALLER_PREFIX;
 use evermint_core::port::ProposeError;
 use evermint_core::state::State;
 use evermint_core::time::UnixMs;
@@ -36,6 +37,14 @@ pub(crate) struct AuditFilter {
 }
 
 impl AuditFilter {
+    /// A person matches only by the whole name, so that `person:al` does not show what Alice did.
+    fn matches_caller(&self, who: &str, name: &str) -> bool {
+        match self.who.strip_prefix(CALLER_PREFIX) {
+            Some("") | None => who.starts_with(&self.who) || name.starts_with(&self.who),
+            Some(_) => who == self.who,
+        }
+    }
+
     /// Whether a record has the wanted workspace, user and provider.
     fn matches_owner(
         &self,
@@ -89,7 +98,7 @@ impl Operations {
                 .map_or(("", ""), |by| (&by.who, &by.name));
             let event = &record.event;
             filter.kind.is_none_or(|kind| kind == event.into())
-                && (who.starts_with(&filter.who) || name.starts_with(&filter.who))
+                && filter.matches_caller(who, name)
                 && record.position > filter.since
                 && filter.matches_owner(record, subject.as_ref(), &owners)
         };

@@ -26,6 +26,7 @@ pub(crate) struct Leftover<'a> {
 enum Effect {
     Creates,
     GivesAccess,
+    RevokesAccess,
     Deletes,
 }
 
@@ -44,7 +45,7 @@ pub(crate) fn find<'a>(state: &'a State, name: &Name) -> Vec<Leftover<'a>> {
         });
 
     // Names are used again, so the records are followed in order, including those of others.
-    let mut objects = BTreeMap::new();
+    let mut objects = BTreeMap::<_, Leftover<'a>>::new();
     for record in state.audit.values() {
         let AuditEvent::Change { command, object } = &record.event else {
             continue;
@@ -59,6 +60,11 @@ pub(crate) fn find<'a>(state: &'a State, name: &Name) -> Vec<Leftover<'a>> {
         let key = (kind, workspace, name);
         if effect == Effect::Deletes {
             objects.remove(&key);
+        } else if effect == Effect::RevokesAccess {
+            // Its creator may have tied a sandbox to an identity, which can log in again.
+            if objects.get(&key).is_some_and(|object| !object.is_created) {
+                objects.remove(&key);
+            }
         } else if record.by.as_ref().is_some_and(|by| by.who == who) {
             objects.entry(key).or_insert(Leftover {
                 kind,
@@ -93,6 +99,7 @@ fn classify(command: &str) -> Option<(&'static str, Effect)> {
         "delete-client" => ("client", Effect::Deletes),
         "create-sandbox" => ("sandbox", Effect::Creates),
         "issue-sandbox-token" | "issue-sandbox-secret" => ("sandbox", Effect::GivesAccess),
+        "revoke-sandbox-tokens" => ("sandbox", Effect::RevokesAccess),
         "delete-sandbox" | "expire-sandbox" => ("sandbox", Effect::Deletes),
         "create-webhook" => ("webhook", Effect::Creates),
         "update-webhook" => ("webhook", Effect::GivesAccess),
