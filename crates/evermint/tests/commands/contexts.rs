@@ -12,7 +12,7 @@ fn bare(env: &TestEnv, line: &str) -> CommandResult {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_context_supplies_the_login_but_not_to_a_gateway_that_it_does_not_list() {
+async fn a_context_supplies_the_login_but_not_to_a_gateway_that_is_given() {
     let env = TestEnv::start().await;
     let mut set = env.command(&["context", "set", "prod", "--admin-token-file=admin"]);
     assert_eq!(
@@ -37,27 +37,7 @@ async fn a_context_supplies_the_login_but_not_to_a_gateway_that_it_does_not_list
     );
     assert_eq!(me["caller"]["roles"], json!({"*": "admin"}));
 
-    assert_eq!(json(&format!("whoami --gateway {}", env.url)), me);
-
-    // A sandbox's token is a login of its own, and its sandbox stays in the workspace `default`.
-    let mut sandbox = program();
-    sandbox
-        .env("XDG_CONFIG_HOME", env.path())
-        .env("EVERMINT_SANDBOX_TOKEN", "made-up");
-    let own = run_with_input(
-        sandbox.args(["whoami", "-o=json", "--gateway", &env.url]),
-        "",
-    );
-    let own: Value = serde_json::from_str(&own.out).unwrap();
-    assert_eq!(
-        [&own["context"], &own["workspace"]],
-        [&Value::Null, &json!("default")]
-    );
-
-    let given = format!(
-        "whoami --gateway {}",
-        env.url.replace("127.0.0.1", "localhost")
-    );
+    let given = format!("whoami --gateway {}", env.url);
     let refused = bare(&env, &given);
     assert!(
         refused.err.contains("missing authorization"),
@@ -274,7 +254,7 @@ impl Given {
         all
     }
 
-    /// What the section "Contexts" in docs/reference/settings.md says. `None` if the command is
+    /// What the table under "Contexts" in docs/reference/settings.md says. `None` if the command is
     /// refused.
     fn documented_target(self) -> Option<Target> {
         let is_foreign = |address| address == Address::Foreign;
@@ -283,10 +263,10 @@ impl Given {
         let mut token = self.exports_token.then_some("exported");
         let mut has_conflict = false;
 
-        // A gateway, and no named context.
+        // Row 1.
         let mut uses_context = self.naming != Naming::Current || gateway.is_none();
 
-        // `--context` and the variables.
+        // Rows 2 and 3.
         match (self.naming, self.gateway_variable) {
             (Naming::Flag, None) => has_conflict = token.take().is_some(),
             (Naming::Flag, Some(exported @ (Address::Alias | Address::Foreign))) => {
@@ -297,17 +277,14 @@ impl Given {
             _ => {}
         }
 
-        // Exported credentials stay in their cluster.
+        // Row 4.
         if let Some((flag, variable)) = self.gateway_flag.zip(self.gateway_variable)
             && is_foreign(flag) != is_foreign(variable)
         {
             token = None;
         }
 
-        // The current context lends its credentials to the addresses that it lists.
-        uses_context |= self.gateway_flag == Some(Address::Listed) && !self.exports_token;
-
-        // A context's credentials stay in its cluster.
+        // Rows 5 and 6.
         let has_own_token = self.gateway_flag.is_some() && token.is_some();
         if uses_context && gateway.is_some_and(is_foreign) && !has_own_token {
             if self.naming == Naming::Flag || self.gateway_flag.is_none() {

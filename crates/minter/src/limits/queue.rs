@@ -12,6 +12,7 @@ use evermint_core::id::Workspace;
 use evermint_core::priority::Priority;
 use evermint_core::time::UnixMs;
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 /// While the lanes are never empty, the waiters with the lowest priority get one in this many turns.
 /// Otherwise, a long overload would let unused grants expire.
@@ -63,7 +64,11 @@ enum Pick {
     LeastUrgent,
 }
 
-type Waiter = oneshot::Sender<QueueHead>;
+#[derive(Debug)]
+struct Waiter {
+    turn: oneshot::Sender<QueueHead>,
+    joined_at: Instant,
+}
 
 /// A waiter's urgency, and the number of its arrival.
 type Key = (Urgency, u64);
@@ -80,23 +85,25 @@ fn next_in(lane: &BTreeMap<Key, Waiter>) -> Option<Key> {
         };
         (urgency, 0)
     };
-    let first_from = |key| lane.range(key..).next().map(|(key, _)| *key);
+    let first_from = |priority, needed_by| {
+        let (key, _) = lane.range(from(priority, needed_by)..).next()?;
+        (key.0.priority == priority).then_some(*key)
+    };
 
     let first = *lane.keys().next()?;
     let mut awaited = lane.range(..from(Priority::Scheduled, UnixMs(0)));
-    let Some(((newest, _), _)) = awaited.next_back() else {
+    let Some((newest, waiter)) = awaited.next_back() else {
         return Some(first);
     };
 
-    // During an overload, the newest reader has only just arrived.
-    let now = newest.needed_by;
-    let expiring = first_from(from(Priority::Scheduled, now)).filter(|(urgency, _)| {
-        urgency.priority == Priority::Scheduled && urgency.needed_by.since(now) <= EXPIRY_MARGIN
-    });
+    // The newest reader's arrival relates this process's clock to that of the cluster.
+    let now = newest.0.needed_by + waiter.joined_at.elapsed();
+    let expiring = first_from(Priority::Scheduled, now)
+        .filter(|(urgency, _)| urgency.needed_by.since(now) <= EXPIRY_MARGIN);
     if expiring.is_some() {
         expiring
     } else if TOO_LATE.contains(&now.since(first.0.needed_by)) {
-        first_from(from(Priority::Awaited, now.minus(TOO_LATE.start)))
+        first_from(Priority::Awaited, now.minus(TOO_LATE.start)).or(Some(*newest))
     } else {
         Some(first)
     }
@@ -222,7 +229,11 @@ impl UrgencyQueue {
                 waiting.is_taken = true;
                 return QueueHead(Arc::clone(self));
             }
-            let (waiter, turn) = oneshot::channel();
+            let (sender, turn) = oneshot::channel();
+            let waiter = Waiter {
+                turn: sender,
+                joined_at: Instant::now(),
+            };
             (waiting.add(&place, waiter), turn)
         };
 
@@ -252,7 +263,7 @@ impl Drop for QueueHead {
             let mut waiting = self.0.lock();
             loop {
                 match waiting.pop() {
-                    Some(next) if next.is_closed() => {}
+                    Some(next) if next.turn.is_closed() => {}
                     Some(next) => break next,
                     None => {
                         waiting.is_taken = false;
@@ -262,7 +273,7 @@ impl Drop for QueueHead {
             }
         };
         // If the waiter leaves at this moment, the turn is dropped and goes to the next one.
-        drop(next.send(Self(Arc::clone(&self.0))));
+        drop(next.turn.send(Self(Arc::clone(&self.0))));
     }
 }
 
