@@ -40,6 +40,9 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout of a snapshot or a purge, after which it is repeated.
 const STEP_DEADLINE: Duration = Duration::from_secs(30);
 
+/// How long a purge waits for sled. It then goes on, because a full disk needs the purge.
+const STORE_WAIT: Duration = Duration::from_secs(5);
+
 /// The pause after a purge, as a multiple of its duration: each one writes the whole state.
 const PAUSE_FACTOR: u32 = 9;
 
@@ -133,6 +136,12 @@ pub(crate) async fn run(local: Arc<Local>, log: Purged, bytes_max: u64) {
         // A purge can take a minute, and this state would keep every record that changes meanwhile.
         drop(now);
 
+        // sled can replace a damaged checkpoint only if the log continues it. An erasure rebuilds
+        // it anyway.
+        if ready.is_none() {
+            drop(tokio::time::timeout(STORE_WAIT, request_rewrite(&log, up_to, false)).await);
+        }
+
         let began = Instant::now();
         let purged = purge(&local, &log, up_to).await;
         pause = (began.elapsed() * PAUSE_FACTOR).clamp(POLL_INTERVAL, PAUSE_MAX);
@@ -163,11 +172,20 @@ fn batch_time(state: &State) -> Duration {
     BATCH_TIME_MAX.min(BATCH_TIME_EACH * u32::try_from(size).unwrap_or(u32::MAX))
 }
 
+/// Asks for a [`Rewrite`]. The result is an error if the store has failed.
+fn request_rewrite(log: &Purged, index: u64, is_erasure: bool) -> oneshot::Receiver<()> {
+    let (done, rewritten) = oneshot::channel();
+    *lock(&log.rewrites) = Some(Rewrite {
+        index,
+        is_erasure,
+        done,
+    });
+    rewritten
+}
+
 /// Removes the deleted secrets from sled, and records that no file has them.
 async fn rewrite_store(log: &Purged, Deleted { index, position }: Deleted) -> Result<(), String> {
-    let (done, rewritten) = oneshot::channel();
-    *lock(&log.rewrites) = Some(Rewrite { index, done });
-    rewritten
+    request_rewrite(log, index, true)
         .await
         .map_err(|_| "cannot rewrite the state store")?;
     let path = log.dir.join(ERASED);

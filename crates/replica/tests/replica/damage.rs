@@ -5,7 +5,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use evermint_core::port::StateView;
+use evermint_core::command::{Command, StaticValue};
+use evermint_core::port::{Proposer, StateView};
+use evermint_core::secret::Sealed;
 use evermint_replica::{Config, Damage, Error, Impairment, Node};
 
 use crate::support::*;
@@ -223,6 +225,48 @@ async fn a_damaged_checkpoint_is_written_again() {
         remove(&home.dir.path().join("raft"));
         starts_whole(&home, &what).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn sled_replaces_a_damaged_checkpoint_after_a_crash_that_follows_a_purge() {
+    let home = Home::new();
+    let node = start(Config {
+        bootstrap: Some(bootstrap()),
+        log_bytes: 1,
+        ..home.config()
+    })
+    .await;
+
+    // With 1,920 credentials, sled is written only every six seconds.
+    let value = StaticValue {
+        sealed: Sealed {
+            key: node.state().data_keys.keys().copied().max().unwrap(),
+            nonce: [0; 12],
+            ciphertext: vec![0; 16],
+        },
+        expires_at: None,
+    };
+    for id in 0..WRITES {
+        let Command::CreateProvider(mut provider) = create(id) else {
+            unreachable!();
+        };
+        let keys = (0..32).map(|n| format!("KEY_{n}").parse().unwrap());
+        provider.credentials = keys.map(|key| (key, value.clone())).collect();
+        provider.config.insert("note".into(), "x".repeat(20_000));
+        let answer = node.propose(Command::CreateProvider(provider)).await;
+        answer.unwrap().outcome.unwrap();
+    }
+    until("most of the log is purged", || async {
+        (node.status().await.log.purged? > 40).then_some(())
+    })
+    .await;
+
+    let at_crash = tempfile::tempdir().unwrap();
+    copy(&home.dir.path().join("raft"), &at_crash.path().join("raft"));
+    node.shutdown().await;
+    Saved(at_crash).put_back(&home, "raft");
+    let what = spoil(&home.dir.path().join("checkpoint"), 1, 4);
+    starts_whole(&home, &what).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,7 +1,7 @@
 //! Copies the changed records of the state into the *store*, the sled database, on a background
 //! thread.
 //!
-//! Nothing waits for these writes: after a crash, the log is applied again from the checkpoint. So
+//! No command waits for these writes: after a crash, the log is applied again from the checkpoint. So
 //! the changes of many entries are written together, each record once, and the less often the larger
 //! the state is. The same thread follows the [digest](super::content) of the state much more closely,
 //! so that replicas can compare their states.
@@ -89,10 +89,11 @@ impl Drop for OpenWrite {
 /// Interval at which an idle writer checks for a [`Rewrite`].
 const IDLE_POLL: Duration = Duration::from_millis(250);
 
-/// A request to rebuild the store in new files, which erases deleted secrets, once the writer has
-/// the entry at `index`.
+/// A request to bring the store up to date, once the writer has the entry at `index`.
 pub(crate) struct Rewrite {
     pub(crate) index: u64,
+    /// Whether the store is rebuilt in new files, which erases deleted secrets.
+    pub(crate) is_erasure: bool,
     pub(crate) done: oneshot::Sender<()>,
 }
 
@@ -248,14 +249,16 @@ impl Writer {
         }
     }
 
-    /// Writes the store from scratch if there is none, or if deleted secrets have to be erased.
+    /// Carries out a [`Rewrite`], and writes the store from scratch if there is none.
     fn rebuild_if_needed(&mut self, rewrites: &Rewrites) {
         // sled keeps removed records in its free space, so only new files are free of deleted
         // secrets.
         let index = self.meta.last_log_id.map(|id| id.index);
         let rewrite = lock(rewrites).take_if(|rewrite| Some(rewrite.index) <= index);
-        if rewrite.is_some() {
-            self.close();
+        match &rewrite {
+            Some(rewrite) if rewrite.is_erasure => self.close(),
+            Some(_) => self.attempt(Self::write),
+            None => {}
         }
 
         if self.stored.is_none() && self.may_rebuild() {
