@@ -100,14 +100,16 @@ pub fn notes(answer: &v1::ListCallsResponse) -> Vec<String> {
         .then(|| "this sandbox has expired or was deleted".to_owned());
     let silent = (answer.silent_replicas.iter())
         .map(|id| format!("replica {id} did not answer; calls recorded only there are missing"));
-    let dropped = answer.known_since_ms.map(|since| {
-        format!(
-            "the record is complete only since {}; earlier calls may have been dropped by a restart \
-             or to free memory (the agent's --call-log keeps all)",
-            absolute(since)
-        )
-    });
-    deleted.into_iter().chain(dropped).chain(silent).collect()
+    deleted.into_iter().chain(silent).collect()
+}
+
+/// The warning that the oldest calls may be missing.
+pub fn incomplete_start(answer: &v1::ListCallsResponse) -> Option<String> {
+    Some(format!(
+        "the record is complete only since {}; earlier calls may have been dropped by a restart \
+         or to free memory (the agent's --call-log keeps all)",
+        absolute(answer.known_since_ms?)
+    ))
 }
 
 /// Words a recorded rule, such as `attachment: allow GET /**`, as the reason for a refusal.

@@ -110,5 +110,11 @@ def test_a_cluster_that_stays_unavailable_gets_fewer_and_fewer_requests(cluster)
     cluster.answers = [error(503, "no-leader")] * 100
     with pytest.raises(evermint.UnavailableError):
         evermint.Backend(timeout=3)._api.request("GET", "/v1/sandboxes")
-    # The pauses are at least 0.18, 0.37, 0.75 and 1.5 seconds.
-    assert len(cluster.requests) <= 5
+    # Constant pauses would allow 12. They begin with at least 0.18, 0.37 and 0.75 seconds, and then halve the rest.
+    assert len(cluster.requests) <= 8
+
+
+def test_a_cluster_that_returns_shortly_before_the_deadline_is_asked_again(cluster, monkeypatch):
+    back_at = time.monotonic() + 4
+    monkeypatch.setattr(cluster, "answer", lambda _: error(503, "no-leader") if time.monotonic() < back_at else (200, {}, {}))
+    assert evermint.Backend(timeout=5)._api.request("GET", "/v1/sandboxes") == {}

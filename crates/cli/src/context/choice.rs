@@ -6,7 +6,7 @@
 //!
 //! | The command has | Function |
 //! | --- | --- |
-//! | a gateway, but names no context | `context_for_gateway` |
+//! | a gateway, but names no context | `chosen_context` |
 //! | `--context`, and variables that compete with it | `prefer_named_context` |
 //! | `--gateway`, and credentials that were exported for another gateway | `prefer_gateway_flag` |
 //! | a gateway, and a named context | `fits_context` |
@@ -14,7 +14,6 @@
 //! Where an exception sets a workspace or an identity aside that the user may have meant, it
 //! records a [`Conflict`]. The command can then read, but not change anything.
 
-use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
@@ -26,9 +25,6 @@ use super::given::{GivenOptions, OPERATOR_CREDENTIALS, WORKLOAD_CREDENTIALS, exp
 use super::membership::{self, Membership};
 use super::store::{Contexts, StoredContext};
 use crate::common::gateways::{ClientArgs, Conflict};
-
-/// An agent's credential that has no option, so that `GivenOptions` does not know it.
-const SANDBOX_TOKEN: &str = "EVERMINT_SANDBOX_TOKEN";
 
 impl ClientArgs {
     /// Completes the options from the named or the current context, and drops credentials of other
@@ -69,12 +65,15 @@ impl ClientArgs {
         Ok(self)
     }
 
-    /// The named context, or else the current one.
+    /// The named context. The current one applies only to commands that name no gateway.
     fn chosen_context(&mut self, given: &GivenOptions) -> Result<Option<(String, StoredContext)>> {
         let named = self.context.take();
         match named.as_deref() {
             Some("") => return Ok(None),
-            None if given.has("gateway") => return Ok(self.context_for_gateway(given)),
+            None if given.has("gateway") => {
+                self.unused_context = self.likely_context();
+                return Ok(None);
+            }
             Some(_) | None => {}
         }
 
@@ -86,45 +85,25 @@ impl ClientArgs {
         Ok(Some((name, stored)))
     }
 
-    /// The current context, if it lists the addresses of `--gateway` and the command has no
-    /// credentials. A command with its own credentials keeps its workspace, and takes only the CA.
-    fn context_for_gateway(&mut self, given: &GivenOptions) -> Option<(String, StoredContext)> {
+    /// The context that a command with its own gateway has probably forgotten: one that lists that
+    /// gateway, or else a current one of a remote cluster.
+    fn likely_context(&self) -> Option<String> {
         // A command that names its gateway has to work with a broken file of contexts.
-        let contexts = Contexts::load().ok()?;
+        let Contexts { current, contexts } = Contexts::load().ok()?;
         let lists_all = |stored: &StoredContext| {
             let mut urls = self.gateway.iter();
             urls.all(|url| membership::lists(&stored.gateway, url))
         };
-        let name = contexts.current.as_ref()?;
-        let current = contexts.contexts.get(name)?;
+        let is_remote = |stored: &StoredContext| {
+            let mut urls = stored.gateway.iter();
+            urls.any(|url| url.starts_with("https://"))
+        };
 
-        if !given.is_flag("gateway") || !lists_all(current) {
-            let listing = contexts.contexts.iter().find(|(_, other)| lists_all(other));
-            let is_remote = current
-                .gateway
-                .iter()
-                .any(|url| url.starts_with("https://"));
-            let unused = listing.map(|(name, _)| name).or(is_remote.then_some(name));
-            self.unused_context = unused.cloned();
-            return None;
-        }
-
-        // `health` needs no credentials, so a file that is gone must not make it fail.
-        let is_readable = |path: &PathBuf| path.is_file() && File::open(path).is_ok();
-        if self.tls_ca.is_none() {
-            self.tls_ca = current.tls_ca.clone().filter(is_readable);
-        }
-        let files = [
-            &current.tls_ca,
-            &current.admin_token_file,
-            &current.client_cert,
-            &current.client_key,
-        ];
-        let lends_credentials = current.has_credentials()
-            && given.credentials().next().is_none()
-            && std::env::var_os(SANDBOX_TOKEN).is_none()
-            && files.into_iter().flatten().all(is_readable);
-        lends_credentials.then(|| (name.clone(), current.clone()))
+        let current = contexts.get_key_value(current.as_ref()?)?;
+        let mut all = std::iter::once(current).chain(&contexts);
+        let listing = all.find(|(_, stored)| lists_all(stored));
+        let (name, _) = listing.or(is_remote(current.1).then_some(current))?;
+        Some(name.clone())
     }
 
     /// Lets `--context` replace the variables that compete with it, and reports those that had

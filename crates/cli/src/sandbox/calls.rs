@@ -2,6 +2,7 @@
 
 use anyhow::Result;
 use clap::Args;
+use evermint_process::stdio::note;
 use evermint_proto::v1;
 use evermint_report::calls;
 use evermint_report::page::{Cell, Page, Tone};
@@ -25,7 +26,14 @@ pub(super) async fn list(args: CallsArgs, client: &ClientContext) -> Result<()> 
         sandbox: args.sandbox,
         limit: args.limit.unwrap_or(0),
     };
-    client.out.show_short(&client.gateways.read(request).await?)
+    let answer = client.gateways.read(request).await?;
+    client.out.show_short(&answer)?;
+
+    // Scripts take the totals from the last lines of the standard output.
+    if let Some(warning) = calls::incomplete_start(&answer) {
+        note(&format!("note: {warning}"));
+    }
+    Ok(())
 }
 
 impl Render for v1::ListCallsResponse {

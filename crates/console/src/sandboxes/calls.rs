@@ -30,7 +30,11 @@ pub(super) async fn show(visit: Visit) -> Result<Response, Refusal> {
     let newest = answer.calls.iter().rev().map(|c| calls::row(c, &dates));
     Ok(html(&CallsPage {
         frame: visit.live_frame(visit.param("sandbox")),
-        notes: calls::notes(&answer),
+        notes: Vec::from_iter(
+            calls::notes(&answer)
+                .into_iter()
+                .chain(calls::incomplete_start(&answer)),
+        ),
         tables: vec![
             ("Totals", totals.collect()),
             ("Recent calls", newest.collect()),

@@ -218,7 +218,7 @@ fn a_server_that_hangs_has_a_remedy_and_one_that_closes_the_connection_has_none(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_gateway_that_the_current_context_lists_keeps_its_ca_and_credentials() {
+async fn a_gateway_that_has_switched_off_its_context_gets_that_as_the_remedy() {
     let replica = TlsReplica::start(VALID).await;
     let operator = replica.operator();
     let set = format!(
@@ -227,25 +227,18 @@ async fn a_gateway_that_the_current_context_lists_keeps_its_ca_and_credentials()
     );
     operator.run(set.as_str()).succeeds();
 
-    let me = replica.call("whoami -o json").json();
-    assert_eq!([&me["context"], &me["workspace"]], ["team", "sales"]);
-
-    // With its own credentials, a command stays in the workspace that it has named.
-    let me = replica
-        .call("whoami -o json --admin-token-file admin")
-        .json();
-    assert_eq!(me["workspace"], "default");
-
     // The console suggests the advertised addresses, which the context need not list.
     let unlisted = replica.url.replace("localhost", "LOCALHOST");
-    let failed = operator.run(format!("whoami --gateway {unlisted}").as_str());
-    assert_remedy(
-        &failed,
-        "if this is a replica of context team, add --context team",
-    );
-    operator
-        .run(format!("whoami --gateway {unlisted} --context team").as_str())
-        .succeeds();
+    for url in [&replica.url, &unlisted] {
+        let failed = operator.run(format!("whoami --gateway {url}").as_str());
+        assert_remedy(
+            &failed,
+            "if this is a replica of context team, add --context team",
+        );
+        operator
+            .run(format!("whoami --gateway {url} --context team").as_str())
+            .succeeds();
+    }
     replica.env.stop().await;
 }
 

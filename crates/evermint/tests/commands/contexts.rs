@@ -254,7 +254,7 @@ impl Given {
         all
     }
 
-    /// What the table under "Contexts" in docs/reference/settings.md says. `None` if the command is
+    /// What the section "Contexts" in docs/reference/settings.md says. `None` if the command is
     /// refused.
     fn documented_target(self) -> Option<Target> {
         let is_foreign = |address| address == Address::Foreign;
@@ -263,10 +263,10 @@ impl Given {
         let mut token = self.exports_token.then_some("exported");
         let mut has_conflict = false;
 
-        // Row 1.
+        // A gateway, and no named context.
         let mut uses_context = self.naming != Naming::Current || gateway.is_none();
 
-        // Rows 2 and 3.
+        // `--context` and the variables.
         match (self.naming, self.gateway_variable) {
             (Naming::Flag, None) => has_conflict = token.take().is_some(),
             (Naming::Flag, Some(exported @ (Address::Alias | Address::Foreign))) => {
@@ -277,14 +277,14 @@ impl Given {
             _ => {}
         }
 
-        // Row 4.
+        // Exported credentials stay in their cluster.
         if let Some((flag, variable)) = self.gateway_flag.zip(self.gateway_variable)
             && is_foreign(flag) != is_foreign(variable)
         {
             token = None;
         }
 
-        // Rows 5 and 6.
+        // A context's credentials stay in its cluster.
         let has_own_token = self.gateway_flag.is_some() && token.is_some();
         if uses_context && gateway.is_some_and(is_foreign) && !has_own_token {
             if self.naming == Naming::Flag || self.gateway_flag.is_none() {

@@ -219,18 +219,26 @@ fn after_a_restart_the_record_of_calls_says_when_it_begins() {
     host.run("evermint cluster init --data-dir data --kek-out kek");
     let first = host.serve("--data-dir data");
     host.wait_for("evermint sandbox create old");
-    assert!(!host.run("evermint sandbox calls old").contains("since"));
+    assert!(
+        !host
+            .run("evermint sandbox calls old 2>&1")
+            .contains("since")
+    );
     drop(first);
 
     let _second = host.serve("--data-dir data");
     host.wait_for("evermint sandbox create new");
 
-    let told = host.run("evermint sandbox calls old");
+    let told = host.run("evermint sandbox calls old 2>&1 >/dev/null");
     assert!(
         told.contains("the record is complete only since 2"),
         "{told}"
     );
-    assert!(!host.run("evermint sandbox calls new").contains("since"));
+    assert!(
+        !host
+            .run("evermint sandbox calls new 2>&1")
+            .contains("since")
+    );
 }
 
 #[test]

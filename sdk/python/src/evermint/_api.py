@@ -61,7 +61,9 @@ class Api:
             self.replicas.avoid(index)
             attempts += 1
             if attempts % len(self.replicas.urls) == 0:
-                time.sleep(max(0.0, min(pause * random.uniform(0.75, 1), deadline - time.monotonic())))
+                # The pauses get shorter again towards the deadline, so that a late recovery is still noticed.
+                left = deadline - time.monotonic()
+                time.sleep(max(0.0, min(pause * random.uniform(0.75, 1), max(ROUND_PAUSE, left / 2), left)))
                 pause = min(2 * pause, ROUND_PAUSE_MAX)
 
         causes = "; ".join(f"{url}: {problem}" for url, problem in problems.items())

@@ -1,13 +1,17 @@
 //! Directs `doctor` to the replica whose settings it checks, unless it is given another cluster.
 
 use std::fs::File;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use evermint_cli::common::gateways::ClientArgs;
 use evermint_process::input::certificates;
 use evermint_server::settings::Settings;
 use x509_parser::parse_x509_certificate;
+
+/// The default of `--gateway`.
+const DEFAULT_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 7443);
 
 /// Completes `client` with the address, the CA and the admin token of the replica. The token is
 /// sent only to that address.
@@ -15,6 +19,11 @@ pub(super) fn complete(client: &mut ClientArgs, has_gateway: bool, settings: &Se
     let url = api_url(settings);
     let names_other_gateway = has_gateway && client.gateway != [url.as_str()];
     if client.context.is_some() || names_other_gateway {
+        return;
+    }
+
+    // The files of a replica that is not running can be checked beside one at the default address.
+    if !has_gateway && !is_listening(local_address(settings)) && is_listening(DEFAULT_ADDRESS) {
         return;
     }
     client.gateway = vec![url];
@@ -30,6 +39,10 @@ pub(super) fn complete(client: &mut ClientArgs, has_gateway: bool, settings: &Se
     if is_private && client.admin_token_file.is_none() && client.client_cert.is_none() {
         client.admin_token_file = readable;
     }
+}
+
+fn is_listening(address: SocketAddr) -> bool {
+    TcpStream::connect_timeout(&address, Duration::from_secs(1)).is_ok()
 }
 
 /// With TLS, the advertised URL has the name that is in the certificate.

@@ -79,7 +79,7 @@ fn up_is_safe_to_repeat_and_brings_a_killed_replica_back() {
         "already running",
     );
     user.expect(
-        &format!("evermint provider list --context= --gateway http://{api}"),
+        &format!("evermint provider list --gateway http://{api}"),
         1,
         "authorization",
     );
