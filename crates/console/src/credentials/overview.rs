@@ -45,14 +45,15 @@ pub(super) async fn show(Query(filter): Query<Filter>, visit: Visit) -> Result<R
         let events = records.map(|records| events(records, &state, &visit.calendar()));
         // The page shows five, and its link to the others leads to the connectors.
         notices.splice(..0, super::refused_keys::notices(visit));
-        let title = match found.problems + notices.len() {
+        let problems = found.problems + notices.len();
+        let title = match problems {
             0 => "Credentials".to_owned(),
             n => format!("({n}) Credentials"),
         };
         let replicas = cluster.replicas.iter().map(|r| replica(r, &cluster));
         html(&Overview {
             frame: visit.live_frame(title),
-            cluster: headline(&cluster),
+            cluster: headline(&cluster, problems),
             warnings: cluster::warnings(&cluster, &visit.target()),
             notices,
             replicas: replicas.collect(),
@@ -92,7 +93,20 @@ fn events(
     shown.map(|record| event(&record, state, times)).collect()
 }
 
-fn headline(cluster: &v1::GetClusterStatusResponse) -> Cell {
+/// The state of the cluster, after the number of `problems` with credentials if there are any.
+fn headline(cluster: &v1::GetClusterStatusResponse, problems: usize) -> Cell {
+    let of_cluster = cluster_state(cluster);
+    let count = match problems {
+        _ if of_cluster.tone() == Tone::Bad => return of_cluster,
+        0 => return of_cluster,
+        1 => "1 problem needs".to_owned(),
+        n => format!("{n} problems need"),
+    };
+    let text = format!("{count} attention. {}", of_cluster.text());
+    Cell::new(text, Tone::Warn)
+}
+
+fn cluster_state(cluster: &v1::GetClusterStatusResponse) -> Cell {
     let voters = cluster.replicas.iter().filter(|r| r.voter).count();
     match (cluster.leader, cluster.tolerated_failures) {
         (None, _) => Cell::new("No leader: tokens are served, but not renewed.", Tone::Bad),
@@ -106,7 +120,9 @@ fn headline(cluster: &v1::GetClusterStatusResponse) -> Cell {
             Cell::new(text, Tone::Warn)
         }
         (Some(id), Some(n)) => {
-            let text = format!("Replica {id} leads. {n} of {voters} voters can fail.");
+            let text = format!(
+                "Replica {id} leads. The cluster survives the loss of {n} of {voters} voters."
+            );
             Cell::new(text, Tone::Good)
         }
     }
@@ -179,5 +195,32 @@ fn event(record: &v1::AuditRecord, state: &ClusterState, times: &Page) -> pages:
         object,
         link,
         text: Cell::new(text, tone),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_headline_is_green_only_while_nothing_is_broken() {
+        let voter = v1::Replica {
+            voter: true,
+            ..Default::default()
+        };
+        let mut cluster = v1::GetClusterStatusResponse {
+            leader: Some(1),
+            tolerated_failures: Some(1),
+            replicas: vec![voter; 3],
+            ..Default::default()
+        };
+        assert_eq!(headline(&cluster, 0).tone(), Tone::Good);
+
+        let broken = headline(&cluster, 2);
+        assert_eq!(broken.tone(), Tone::Warn);
+        assert!(broken.text().starts_with("2 problems need attention."));
+
+        cluster.leader = None;
+        assert_eq!(headline(&cluster, 2).tone(), Tone::Bad);
     }
 }
