@@ -134,9 +134,14 @@ fn wrap_at(text: Option<&StyledStr>, columns: usize) -> Vec<String> {
 mod tests {
     use super::*;
     use crate::cli;
+    use crate::command_groups::with_short_list;
 
     fn check(command: &mut Command, path: &str, problems: &mut Vec<String>) {
-        let help = command.render_help().to_string();
+        // The program's own help replaces its list of commands.
+        let help = match path {
+            "evermint" => with_short_list(command.clone()).render_help().to_string(),
+            _ => command.render_help().to_string(),
+        };
         let rows: usize = help
             .lines()
             .map(|line| line.chars().count().div_ceil(120).max(1))

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 use clap::{ArgGroup, Args, Subcommand};
-use evermint_core::person::{CALLER_PREFIX, TOKEN_PREFIX};
+use evermint_core::person::CALLER_PREFIX;
 use evermint_core::secret::Secret;
 use evermint_core::suggest;
 use evermint_core::version::LEVEL_12;
@@ -105,7 +105,7 @@ impl PersonCommand {
 }
 
 async fn add(args: PersonAddArgs, options: &ClientArgs, client: &ClientContext) -> Result<()> {
-    let file = token_file(&args.out, &args.name, client)?;
+    let file = token_file(&args.out, &args.name, client).await?;
     let request = v1::AddPersonRequest {
         name: args.name.clone(),
         roles: args.roles,
@@ -132,8 +132,10 @@ async fn update(
     options: &ClientArgs,
     client: &ClientContext,
 ) -> Result<()> {
-    let file = args.out.map(|out| token_file(&out, &args.name, client));
-    let file = file.transpose()?;
+    let file = match &args.out {
+        Some(path) => Some(token_file(path, &args.name, client).await?),
+        None => None,
+    };
     let changes_roles = !args.roles.is_empty();
     let request = v1::UpdatePersonRequest {
         name: args.name.clone(),
@@ -167,22 +169,31 @@ async fn update(
         .report(&format!("person {} updated", args.name), &view)
 }
 
-/// The file for the token of the person `name`. A file that has a personal token is replaced only
-/// if it is named after them: it could otherwise be sent to the colleague whose name it has.
-fn token_file(path: &Path, name: &str, client: &ClientContext) -> Result<OutputFile> {
-    let has_token = path.is_file()
-        && evermint_files::read_token(path).is_ok_and(|text| text.starts_with(TOKEN_PREFIX));
-    let is_theirs = [path.file_name(), path.file_stem()].contains(&Some(name.as_ref()));
-    if has_token && !is_theirs {
-        return Err(advised(
+/// The file for the token of the person `name`. An existing file that is named after somebody else
+/// is not replaced, because it could then be sent to that colleague.
+async fn token_file(path: &Path, name: &str, client: &ClientContext) -> Result<OutputFile> {
+    let file = OutputFile::new(path, Content::Secret, &client.inputs)?;
+    if !path.is_file() {
+        return Ok(file);
+    }
+
+    let request = v1::ListPeopleRequest::default();
+    let people = client.gateways.read(request).await?.people;
+    let is_namesake = |other: &&v1::Person| {
+        other.name != name
+            && [path.file_name(), path.file_stem()].contains(&Some(other.name.as_ref()))
+    };
+    match people.iter().find(is_namesake) {
+        Some(other) => Err(advised(
             format!(
-                "{} has a personal token, which may be somebody else's, so it is not overwritten",
-                path.display()
+                "{} looks like the token of {}, so it is not overwritten",
+                path.display(),
+                other.name
             ),
             "name another file, or remove this one first",
-        ));
+        )),
+        None => Ok(file),
     }
-    OutputFile::new(path, Content::Secret, &client.inputs)
 }
 
 /// Workspaces are not created, so only their contents can reveal a misspelled name.

@@ -147,7 +147,7 @@ fn slips_of_an_admin_mix_up_no_colleagues() {
 
     for command in ["add eve --role admin", "update ki"] {
         let refused = host.refused(&format!("evermint person {command} --out kim.token"));
-        assert!(refused.contains("may be somebody else's"), "{refused}");
+        assert!(refused.contains("looks like the token of kim"), "{refused}");
     }
     host.run("evermint whoami --admin-token-file kim.token | grep person:kim");
     host.run("evermint person update kim --out kim.token");
