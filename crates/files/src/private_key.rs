@@ -107,7 +107,7 @@ impl PrivateKey {
                 Some(key) => return Ok(key),
                 None => {
                     "is not a supported private key: it is damaged, or is not RSA of at least 2048 bits, \
-                     EC (P-256 or P-384) or Ed25519"
+                     EC (P-256, P-384 or P-521) or Ed25519"
                 }
             },
         };

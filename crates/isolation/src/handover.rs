@@ -35,7 +35,7 @@ use crate::{Warn, failed, kernel};
 use evermint_agent::{Agent, Signals};
 use evermint_environment::files::PublicFiles;
 
-/// The name of that file.
+/// The name of the file with the [`Instructions`].
 const INSTRUCTIONS: &str = "instructions";
 
 /// What the first process does before it becomes the command.

@@ -107,7 +107,7 @@ impl ClusterClock {
     /// The stamp for a leader's entry at `mono`: the wall clocks' time, or the cluster clock if
     /// that is ahead. The clock itself changes only when the entry is applied, because the entry
     /// may never be committed. Otherwise a deposed leader with a wrong wall clock would consider
-    /// every token due (simulation seed 2580).
+    /// every token due.
     ///
     /// `ahead` is how far the cluster clock is recorded to be ahead of real time. There are three
     /// cases:

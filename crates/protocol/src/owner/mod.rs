@@ -209,7 +209,7 @@ pub struct Owner {
     min_position: Position,
     /// How far the cluster clock was ahead of the leader's stamp at the newest grant. If a leader's
     /// clock is behind, its stamps are too early. Without this correction, every new value would be
-    /// due immediately (simulation seed 13530).
+    /// due immediately.
     clock_lead: Duration,
     /// Number of local failures in a row.
     failures: u32,
@@ -503,7 +503,7 @@ impl Owner {
     /// at the newest grant, capped by the lead at the newest contact with the leader.
     ///
     /// Only a grant updates `clock_lead`. Without the cap, an outdated lead would postpone that
-    /// very grant, and the token would expire (simulation seed 16696).
+    /// very grant, and the token would expire.
     fn remaining_lead(&self, facts: &Facts) -> Duration {
         let limit = facts.max_clock_lead.unwrap_or(Duration::MAX);
         self.clock_lead.min(limit)
