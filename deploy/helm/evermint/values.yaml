@@ -111,7 +111,7 @@ extraInitContainers: []
 podSecurityContext: {}
 securityContext: {}
 
-# Enough for about 275,000 users of a connector. See docs/reference/performance.md for more.
+# Enough for about 275,000 users of a connector. See docs/reference/sizing.md for more.
 resources:
   requests: { cpu: 100m, memory: 256Mi }
   limits: { memory: 1Gi }
