@@ -252,12 +252,23 @@ async fn sled_replaces_a_damaged_checkpoint_after_a_crash_that_follows_a_purge()
         };
         let keys = (0..32).map(|n| format!("KEY_{n}").parse().unwrap());
         provider.credentials = keys.map(|key| (key, value.clone())).collect();
-        provider.config.insert("note".into(), "x".repeat(20_000));
         let answer = node.propose(Command::CreateProvider(provider)).await;
         answer.unwrap().outcome.unwrap();
     }
-    until("most of the log is purged", || async {
-        (node.status().await.log.purged? > 40).then_some(())
+    tokio::time::sleep(Duration::from_millis(1_500)).await;
+
+    // These entries are refused, but fill the log between two of those writes.
+    let written = node.status().await.log.last;
+    for _ in 0..60 {
+        let Command::CreateProvider(mut provider) = create(0) else {
+            unreachable!();
+        };
+        provider.config.insert("note".into(), "x".repeat(20_000));
+        let repeated = node.propose(Command::CreateProvider(provider)).await;
+        repeated.unwrap();
+    }
+    until("newer entries are purged", || async {
+        (node.status().await.log.purged > written).then_some(())
     })
     .await;
 
