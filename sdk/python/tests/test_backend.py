@@ -116,5 +116,7 @@ def test_a_cluster_that_stays_unavailable_gets_fewer_and_fewer_requests(cluster)
 
 def test_a_cluster_that_returns_shortly_before_the_deadline_is_asked_again(cluster, monkeypatch):
     back_at = time.monotonic() + 4
-    monkeypatch.setattr(cluster, "answer", lambda _: error(503, "no-leader") if time.monotonic() < back_at else (200, {}, {}))
+    monkeypatch.setattr(
+        cluster, "answer", lambda _: error(503, "no-leader") if time.monotonic() < back_at else (200, {}, {})
+    )
     assert evermint.Backend(timeout=5)._api.request("GET", "/v1/sandboxes") == {}
