@@ -52,7 +52,6 @@ pub use ports::{PublishedPort, connect_published_ports};
 pub use run_outside::is_in_current_project;
 use rustix::process::Pid;
 use tokio::sync::Mutex;
-use tokio::task::JoinSet;
 
 pub use error::Error;
 use evermint_agent::{Agent, Signals};
@@ -189,18 +188,8 @@ impl Isolation {
         };
         agent.serve_namespace(proxy, local);
 
-        let mut relays = JoinSet::new();
-        for (service, listener) in services.into_values().zip(listeners) {
-            relays.spawn(ports::forward_out(agent.task_spawner(), listener, service));
-        }
-        for (listener, port) in published {
-            relays.spawn(ports::forward_in(
-                agent.task_spawner(),
-                listener,
-                port,
-                Arc::clone(&connector),
-            ));
-        }
+        let outgoing = services.into_values().zip(listeners);
+        let _relays = ports::start_relays(agent, outgoing, published, &connector);
 
         let status = supervise_guarded(child, program, signals, &guard).await;
         // A relay holds the lock only while a command that has started gets a connection.

@@ -14,10 +14,11 @@ use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::Duration;
 
-use evermint_agent::{LocalService, TaskSpawner};
+use evermint_agent::{Agent, LocalService, TaskSpawner};
 use tokio::io::{AsyncWriteExt as _, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream, UnixStream};
 use tokio::sync::Mutex;
+use tokio::task::JoinSet;
 
 use crate::error::Error;
 use crate::{failed, handover};
@@ -49,7 +50,7 @@ impl PublishedPort {
 }
 
 /// Forwards the connections of a listener on the host to `port` in the sandbox.
-pub(crate) async fn forward_in(
+async fn forward_in(
     tasks: TaskSpawner,
     listener: TcpListener,
     port: u16,
@@ -97,7 +98,7 @@ pub fn connect_published_ports() -> io::Result<()> {
 }
 
 /// Forwards the connections of a listener in the sandbox to a service on the host.
-pub(crate) async fn forward_out(
+async fn forward_out(
     tasks: TaskSpawner,
     listener: TcpListener,
     service: LocalService,
@@ -115,4 +116,23 @@ async fn relay(mut client: TcpStream, mut server: TcpStream) {
     // Either side may close the connection at any time.
     let _ = (client.set_nodelay(true), server.set_nodelay(true));
     let _ = copy_bidirectional(&mut client, &mut server).await;
+}
+
+/// Relays the connections to the host's services and to the published ports, until the result is
+/// dropped.
+pub(crate) fn start_relays(
+    agent: &Agent,
+    services: impl Iterator<Item = (LocalService, TcpListener)>,
+    published: Vec<(TcpListener, u16)>,
+    connector: &Arc<Mutex<UnixStream>>,
+) -> JoinSet<io::Result<()>> {
+    let mut relays = JoinSet::new();
+    for (service, listener) in services {
+        relays.spawn(forward_out(agent.task_spawner(), listener, service));
+    }
+    for (listener, port) in published {
+        let connector = Arc::clone(connector);
+        relays.spawn(forward_in(agent.task_spawner(), listener, port, connector));
+    }
+    relays
 }

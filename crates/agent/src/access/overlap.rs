@@ -24,10 +24,12 @@ const PROBES: [&str; 3] = [
 pub(crate) fn warn(snapshot: &Snapshot) {
     let mut warned = BTreeSet::new();
     for narrow in snapshot.credentials() {
-        let limit = match operators_region(snapshot, narrow.provider()) {
-            _ if has_rules(narrow) => "rules",
-            Some(_) => "region",
-            None => continue,
+        let limit = if has_rules(narrow) {
+            "rules"
+        } else if operators_region(snapshot, narrow.provider()).is_some() {
+            "region"
+        } else {
+            continue;
         };
 
         for broad in snapshot.credentials() {
@@ -46,6 +48,7 @@ pub(crate) fn warn(snapshot: &Snapshot) {
     }
 }
 
+/// Whether it has a list of models, or a rule that is enforced.
 fn has_rules(credential: Credential<'_>) -> bool {
     credential.access().is_some_and(|policy| {
         let sets = RuleSets::from_policy(policy);
@@ -54,21 +57,30 @@ fn has_rules(credential: Credential<'_>) -> bool {
     })
 }
 
-/// A host of `narrow` at which a wildcard that only `broad` has lets that token write.
+/// A host of `narrow` at which `broad` can write too.
 fn open_host<'a>(narrow: Credential<'a>, broad: Credential<'_>) -> Option<&'a str> {
-    // Tokens with different scopes are for different services.
-    let (own, others) = (narrow.scopes(), broad.scopes());
-    if !own.is_empty() && !others.is_empty() && !own.iter().any(|scope| others.contains(scope)) {
+    if are_for_different_services(narrow, broad) {
         return None;
     }
 
-    let is_own = |pattern: &str| narrow.endpoints().iter().any(|e| e.host == pattern);
-    let is_covered = |host: &str| {
-        let mut patterns = broad.endpoints().iter().map(|e| e.host.as_str());
-        patterns.any(|pattern| !is_own(pattern) && host_matches(pattern, host))
-    };
-    let mut hosts = narrow.endpoints().iter().map(|e| e.host.as_str());
-    hosts.find(|host| !host.contains('*') && is_covered(host) && may_write(broad, host))
+    // Two accounts at one service have the same hosts, and neither is the broader one.
+    let narrow_hosts = Vec::from_iter(narrow.endpoints().iter().map(|e| e.host.as_str()));
+    let mut further_patterns = Vec::from_iter(broad.endpoints().iter().map(|e| e.host.as_str()));
+    further_patterns.retain(|pattern| !narrow_hosts.contains(pattern));
+
+    let is_covered = |host: &&str| further_patterns.iter().any(|p| host_matches(p, host));
+    let exact_hosts = narrow_hosts.into_iter().filter(|host| !host.contains('*'));
+    exact_hosts
+        .filter(is_covered)
+        .find(|host| may_write(broad, host))
+}
+
+/// Whether both have scopes, and share none.
+fn are_for_different_services(one: Credential<'_>, other: Credential<'_>) -> bool {
+    match (one.scopes(), other.scopes()) {
+        ([], _) | (_, []) => false,
+        (own, others) => own.iter().all(|scope| !others.contains(scope)),
+    }
 }
 
 fn may_write(credential: Credential<'_>, host: &str) -> bool {

@@ -28,60 +28,81 @@ pub struct Export {
 impl Draft<'_> {
     /// The settings with which the working routes give the same destinations in another cluster.
     pub fn export(&self, state: &State) -> Export {
+        let stored = self.try_export(self.settings_that_suit_routes(), state);
+        let mut export = self.keep_keys_from_vendor(stored, state);
+        for pair in export.differences.clone() {
+            export = self.name_server(export, &pair, state);
+        }
+        export
+    }
+
+    fn try_export(&self, config: BTreeMap<String, String>, state: &State) -> Export {
+        Export {
+            differences: self.differences_after_import(&config, state),
+            config,
+        }
+    }
+
+    /// The stored settings, without each `server.KEY` that names the host of another route or of a
+    /// deleted one. With it, the key's routes without a URL would be refused.
+    fn settings_that_suit_routes(&self) -> BTreeMap<String, String> {
         let view = self.destinations();
         let mut config = self.provider.config.clone();
-
-        // `server.KEY` can name the host of another route, or of a deleted one. With it, a route
-        // without a URL would be refused.
         for key in &self.provider.credentials {
             let setting = server_setting(key);
             let Some(named) = config.get(&setting).map(|url| view.server_at_url(key, url)) else {
                 continue;
             };
-            let plain = view
+
+            let without_url = view
                 .routes_with(key)
                 .filter(|routed| routed.route.upstream.url.is_none());
-            let mut apis = plain.flat_map(|routed| &routed.api);
+            let mut apis = without_url.flat_map(|routed| &routed.api);
             if apis.any(|api| view.foreign_address(&named, api).is_some()) {
                 config.remove(&setting);
             }
         }
+        config
+    }
 
-        let mut differences = self.differences_after_import(&config, state);
-
-        // A stopped or deleted route can leave a key without any host, which no URL can express.
-        let is_released = |pair: &PairChange| {
+    /// Sets `allow_vendor_hosts=false` if a key without any host would gain the vendor's. A stopped
+    /// or deleted route can leave such a key, and no URL can express its server.
+    fn keep_keys_from_vendor(&self, export: Export, state: &State) -> Export {
+        let view = self.destinations();
+        let gains_vendor = |pair: &&PairChange| {
             let mut added = pair.added.iter();
             added.any(|at| has_host(&view.vendor, at)) && view.url_of_server(&pair.key).is_none()
         };
-        if differences.iter().any(is_released) {
-            for pair in differences.iter().filter(|pair| is_released(pair)) {
-                config.remove(&server_setting(&pair.key));
-            }
-            config
-                .entry(ALLOW_VENDOR_HOSTS.to_owned())
-                .or_insert_with(|| false.to_string());
-            differences = self.differences_after_import(&config, state);
+        let gaining = Vec::from_iter(export.differences.iter().filter(gains_vendor));
+        if gaining.is_empty() {
+            return export;
         }
 
-        for pair in differences.clone() {
-            let Some(url) = view.url_of_server(&pair.key) else {
-                continue;
-            };
-            let mut corrected = config.clone();
-            corrected.insert(server_setting(&pair.key), url);
+        let mut config = export.config;
+        for pair in gaining {
+            config.remove(&server_setting(&pair.key));
+        }
+        config
+            .entry(ALLOW_VENDOR_HOSTS.to_owned())
+            .or_insert_with(|| false.to_string());
+        self.try_export(config, state)
+    }
 
-            // It is better to lose a host than to gain one.
-            let remaining = self.differences_after_import(&corrected, state);
-            let own = remaining.iter().find(|other| other.key == pair.key);
-            if own.is_none_or(|own| own.added.is_empty() && !pair.added.is_empty()) {
-                (config, differences) = (corrected, remaining);
-            }
-        }
-        Export {
-            config,
-            differences,
-        }
+    /// Sets `server.KEY` for a key with a `difference`, if that removes it, or at least keeps the key
+    /// from gaining a host.
+    fn name_server(&self, export: Export, difference: &PairChange, state: &State) -> Export {
+        let Some(url) = self.destinations().url_of_server(&difference.key) else {
+            return export;
+        };
+        let mut config = export.config.clone();
+        config.insert(server_setting(&difference.key), url);
+        let named = self.try_export(config, state);
+
+        let is_better = match named.differences.iter().find(|d| d.key == difference.key) {
+            None => true,
+            Some(remaining) => remaining.added.is_empty() && !difference.added.is_empty(),
+        };
+        if is_better { named } else { export }
     }
 
     /// Whether `evermint apply` would make the same doubtful guess for `route` if its file named no

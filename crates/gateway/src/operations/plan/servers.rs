@@ -135,27 +135,7 @@ impl Planner<'_> {
 
         let waiting = self.wait_for_new_sources(&pairs, &supplied, steps)?;
 
-        // The `SetServers` commands in `moves` are for providers that lose a route to this one. If
-        // the edits wait for a mint, those commands may be out of date by then, so they are
-        // dropped. Such a provider keeps its stored servers until a later change decides them
-        // again.
-        if !steps.command.awaits.is_empty() {
-            moves
-                .edits
-                .retain(|edit| !matches!(edit, Command::SetServers(_)));
-        }
-        steps.command.edits.extend(moves.edits);
-        steps.command.routes.extend(effects.routes);
-        steps.command.based_on = moves.based_on;
-        for name in effects.restored_routes {
-            steps.changes.add("stopped_route", name.as_str(), "");
-        }
-        for route in &moves.stopped_routes {
-            steps.changes.forget_stopped_route(&route.name);
-        }
-        steps.changes.warnings.extend(moves.warnings);
-        steps.changes.stopped_routes.extend(moves.stopped_routes);
-        steps.changes.destinations = moves.destinations;
+        add_moves(moves, effects.routes, &effects.restored_routes, steps);
         self.store_servers(&draft, login, &waiting, steps);
         for id in waiting {
             move_at_own_mint(id, &before, &draft, steps);
@@ -604,4 +584,29 @@ fn keys_after(provider: &Provider, steps: &Steps) -> Vec<CredentialKey> {
     }
     keys.extend(steps.refreshes.iter().map(|new| new.id.key.clone()));
     keys.into_iter().collect()
+}
+
+/// Adds the commands and the reports of the routes and keys that move to `steps`.
+fn add_moves(mut moves: Moves, routes: Vec<Command>, restored_routes: &[Name], steps: &mut Steps) {
+    // The `SetServers` commands in `moves` are for providers that lose a route to this one. If
+    // the edits wait for a mint, those commands may be out of date by then, so they are
+    // dropped. Such a provider keeps its stored servers until a later change decides them
+    // again.
+    if !steps.command.awaits.is_empty() {
+        moves
+            .edits
+            .retain(|edit| !matches!(edit, Command::SetServers(_)));
+    }
+    steps.command.edits.extend(moves.edits);
+    steps.command.routes.extend(routes);
+    steps.command.based_on = moves.based_on;
+    for name in restored_routes {
+        steps.changes.add("stopped_route", name.as_str(), "");
+    }
+    for route in &moves.stopped_routes {
+        steps.changes.forget_stopped_route(&route.name);
+    }
+    steps.changes.warnings.extend(moves.warnings);
+    steps.changes.stopped_routes.extend(moves.stopped_routes);
+    steps.changes.destinations = moves.destinations;
 }
