@@ -139,6 +139,22 @@ tests:
               runbook: docs/guides/alerts.md#replicas
               description: Check its disk, and whether the others can connect to its peer address. `evermint cluster status` shows the details.
 
+  - name: an issuer that loses new refresh tokens
+    interval: 30s
+    input_series:
+      - series: evermint_issuer_losing_grants{job="evermint",instance="a",issuer="idp.example.com"}
+        values: 0x4 1x20
+    alert_rule_test:
+      - { alertname: EvermintIssuerLosesGrants, eval_time: 2m }
+      - alertname: EvermintIssuerLosesGrants
+        eval_time: 4m
+        exp_alerts:
+          - exp_labels: { severity: critical, job: evermint, issuer: idp.example.com }
+            exp_annotations:
+              summary: Failed mints at idp.example.com destroy grants
+              runbook: docs/guides/alerts.md#tokens
+              description: Its mints are held back. `evermint doctor` says who has to log in again.
+
   - name: an issuer that does not answer
     interval: 30s
     input_series:

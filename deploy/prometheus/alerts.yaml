@@ -74,6 +74,15 @@ groups:
           runbook: docs/guides/alerts.md#replicas
           description: Run NTP on its host.
 
+      - alert: EvermintIssuerLosesGrants
+        expr: max by (job, issuer) (evermint_issuer_losing_grants) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: Failed mints at {{ $labels.issuer }} destroy grants
+          runbook: docs/guides/alerts.md#tokens
+          description: Its mints are held back. `evermint doctor` says who has to log in again.
+
       - alert: EvermintIssuerUnavailable
         expr: max by (job, issuer) (evermint_issuer_breaker_open) > 0
         for: 5m

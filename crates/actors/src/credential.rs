@@ -19,13 +19,14 @@ use evermint_core::priority::{Priority, READER_TIMEOUT, Rank};
 use evermint_failpoint::{Point, reach};
 use evermint_protocol::journal::{JournalEntry, Progress};
 use evermint_protocol::owner::{Action, Event, Facts, JournalFailed, MintTask, Owner};
+use futures::future::BoxFuture;
 use ractor::{Actor, ActorProcessingErr, ActorRef};
 use tokio::sync::oneshot;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{Instrument as _, Span};
 
 use crate::app::AppState;
-use crate::{decisions, failover, mint, resting};
+use crate::{decisions, failover, mint, resting, turn_away};
 
 pub(crate) struct CredentialActor;
 
@@ -205,7 +206,13 @@ impl CredentialState {
         let app = Arc::clone(&self.app);
         let id = self.id.clone();
         let subject = borrower.unwrap_or(credential).id.clone();
+        let is_for_readers = derivation.is_none() && turn_away::applies_to(credential, priority);
+        let connection = is_for_readers.then(|| Arc::clone(credential));
         let task = tokio::spawn(async move {
+            let admission: BoxFuture<'_, Admission> = match &connection {
+                Some(connection) => Box::pin(turn_away::admit(&app, connection, admission)),
+                None => admission,
+            };
             let admission = tokio::select! {
                 biased;
                 admission = admission => admission,

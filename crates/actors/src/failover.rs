@@ -9,15 +9,18 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use evermint_core::command::{Command, PassCredential};
+use evermint_core::credential::Credential;
 use evermint_core::failover;
 use evermint_core::id::CredentialId;
 use evermint_core::priority::Priority;
+use evermint_core::version::Feature;
 use evermint_failpoint::{Defect, has_defect};
 use futures::FutureExt as _;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::app::AppState;
 use crate::mint;
+use crate::offer_pacer::OfferLine;
 
 /// How long a mint waits for its issuer before it is offered, and the interval between offers.
 const OFFER_DELAY: Duration = Duration::from_secs(1);
@@ -48,8 +51,8 @@ pub(crate) async fn offer_during_outage(
     }
 }
 
-/// Makes at most one offer, once there is another replica, the credential may move, the breaker is
-/// open, and the [pacer](crate::offer_pacer) allows it.
+/// Makes at most one offer, once there is another replica, the breaker is open, the credential may
+/// move, and the [pacer](crate::offer_pacer) allows it.
 async fn offer(app: &AppState, id: &CredentialId, priority: Priority) {
     while !failover::is_possible(&app.view.state(), app.me.replica) {
         sleep(CANDIDATE_POLL_INTERVAL).await;
@@ -59,7 +62,6 @@ async fn offer(app: &AppState, id: &CredentialId, priority: Priority) {
     let Some(credential) = &facts.credential else {
         return;
     };
-    sleep(credential.movable_from().since(app.view.now())).await;
 
     // The breaker is that of the next mint, which may be for a derived credential.
     let derivation = facts.derivation(credential, facts.next_borrower());
@@ -77,6 +79,8 @@ async fn offer(app: &AppState, id: &CredentialId, priority: Priority) {
     let Some(line) = app.offers.line(credential, outage.is_of_one_app) else {
         return;
     };
+    wait_for_round(app, credential, &line).await;
+
     let is_urgent = match priority {
         Priority::Awaited => true,
         // The token can still be replaced before it expires.
@@ -107,5 +111,22 @@ async fn offer(app: &AppState, id: &CredentialId, priority: Priority) {
 
     if let Err(error) = app.proposer.propose(command).await {
         tracing::debug!(credential = %id, %error, "cannot offer a credential to another replica yet");
+    }
+}
+
+/// Waits out the pause after a round in which every replica has failed. It ends early if the issuer's
+/// mints have resumed since one of the others failed. Mints that never stopped prove nothing: the
+/// credential itself may be broken.
+async fn wait_for_round(app: &AppState, credential: &Credential, line: &OfferLine) {
+    let failures = credential.failover.iter().flat_map(|f| &f.failed);
+    let of_others = failures.filter(|(replica, _)| **replica != app.me.replica);
+    let failed_at = of_others.map(|(_, attempt)| attempt.at).min();
+    let may_end_early =
+        app.view.state().has(Feature::EarlyRounds) && !has_defect(Defect::KeepsPauseAfterOutage);
+
+    let pause = credential.movable_from().since(app.view.now());
+    match failed_at.filter(|_| may_end_early) {
+        Some(failed_at) => drop(timeout(pause, line.resumed_after(failed_at)).await),
+        None => sleep(pause).await,
     }
 }

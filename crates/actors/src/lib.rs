@@ -43,6 +43,7 @@ mod revoke;
 mod root;
 mod shard;
 pub mod trace;
+mod turn_away;
 
 pub use journal::{Journal, JournalError};
 pub use responses::{Responses, StoredResponse};

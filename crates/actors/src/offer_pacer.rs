@@ -11,8 +11,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use evermint_core::credential::Credential;
-use evermint_core::id::Workspace;
+use evermint_core::id::{ReplicaId, Workspace};
 use evermint_core::requester::Requester;
+use evermint_core::time::UnixMs;
 use tokio::sync::{Mutex as FairMutex, Notify};
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -31,6 +32,9 @@ const SILENCE: Duration = Duration::from_secs(10);
 
 /// How long offers then wait for this replica's own probe.
 const PROBE_TIME: Duration = Duration::from_secs(2);
+
+/// How long a replica's failure counts as evidence that it cannot mint.
+const FAILURE_AGE_MAX: Duration = Duration::from_secs(60);
 
 /// The credentials that an outage holds back together.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -66,16 +70,22 @@ impl OfferPacer {
         Some(Arc::clone(locked(&self.0).entry(affected).or_default()))
     }
 
-    /// Reports that some replica has minted `credential`.
-    pub(crate) fn note_mint(&self, credential: &Credential) {
+    /// Learns from a credential that has changed at `now`: whether some replica has minted it, and
+    /// which ones have failed.
+    pub(crate) fn note_change(&self, credential: &Credential, is_minted: bool, now: UnixMs) {
+        if !is_minted && credential.failover.is_none() {
+            return;
+        }
         let lines = locked(&self.0);
         if lines.is_empty() {
             return;
         }
         for is_of_one_app in [true, false] {
             let affected = Affected::with(credential, is_of_one_app);
-            if let Some(line) = affected.and_then(|affected| lines.get(&affected)) {
-                line.note_mint();
+            match affected.and_then(|affected| lines.get(&affected)) {
+                Some(line) if is_minted => line.note_mint(now),
+                Some(line) => line.note_failures(credential),
+                None => {}
             }
         }
     }
@@ -93,13 +103,17 @@ pub(crate) struct OfferLine {
     backlog: TokenBucket,
     minted: Notify,
     streak: Mutex<Option<Streak>>,
+    /// The last known failure of each replica.
+    failed_at: Mutex<BTreeMap<ReplicaId, UnixMs>>,
 }
 
 /// Successful mints without a [`SILENCE`] between them.
 #[derive(Clone, Copy)]
 struct Streak {
-    first_at: Instant,
-    last_at: Instant,
+    first_at: UnixMs,
+    last_at: UnixMs,
+    /// When the first probe of this replica should have a result.
+    probed_by: Instant,
     /// Whether this replica has tested the issuer again since the first one.
     has_probed: bool,
 }
@@ -125,7 +139,7 @@ impl OfferLine {
             if !streak.has_probed {
                 probe();
             }
-            sleep_until(streak.first_at + PROBE_TIME).await;
+            sleep_until(streak.probed_by).await;
         }
 
         if !is_urgent {
@@ -133,17 +147,50 @@ impl OfferLine {
         }
     }
 
-    fn note_mint(&self) {
-        let now = Instant::now();
+    /// Waits until mints have begun again after `time`.
+    pub(crate) async fn resumed_after(&self, time: UnixMs) {
+        loop {
+            let minted = self.minted.notified();
+            if locked(&self.streak).is_some_and(|streak| streak.first_at > time) {
+                return;
+            }
+            minted.await;
+        }
+    }
+
+    /// Whether each of the `replicas` has failed recently, and none has minted since.
+    pub(crate) fn have_failed(
+        &self,
+        mut replicas: impl Iterator<Item = ReplicaId>,
+        now: UnixMs,
+    ) -> bool {
+        let minted_at = locked(&self.streak).map(|streak| streak.last_at);
+        let since = now
+            .minus(FAILURE_AGE_MAX)
+            .max(minted_at.unwrap_or_default());
+        let failed_at = locked(&self.failed_at);
+        replicas.all(|replica| failed_at.get(&replica).is_some_and(|at| *at > since))
+    }
+
+    fn note_failures(&self, credential: &Credential) {
+        let mut failed_at = locked(&self.failed_at);
+        for (replica, attempt) in credential.failover.iter().flat_map(|f| &f.failed) {
+            let latest = failed_at.entry(*replica).or_default();
+            *latest = attempt.at.max(*latest);
+        }
+    }
+
+    fn note_mint(&self, now: UnixMs) {
         let mut streak = locked(&self.streak);
         *streak = Some(match *streak {
-            Some(streak) if now - streak.last_at < SILENCE => Streak {
+            Some(streak) if now.since(streak.last_at) < SILENCE => Streak {
                 last_at: now,
                 ..streak
             },
             Some(_) | None => Streak {
                 first_at: now,
                 last_at: now,
+                probed_by: Instant::now() + PROBE_TIME,
                 has_probed: false,
             },
         });

@@ -198,10 +198,10 @@ impl PlacementState {
                     moved_shards.insert(shard);
                 }
                 Key::Credential(id) => {
-                    if let Some(credential) = state.credentials.get(&id)
-                        && credential.value.iter().any(|value| value.position > seen)
-                    {
-                        self.app.offers.note_mint(credential);
+                    if let Some(credential) = state.credentials.get(&id) {
+                        let is_minted = credential.value.iter().any(|value| value.position > seen);
+                        let offers = &self.app.offers;
+                        offers.note_change(credential, is_minted, state.meta.clock);
                     }
 
                     let home = shard_of(&id, state.settings().shards);

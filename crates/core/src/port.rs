@@ -5,6 +5,7 @@
 //! neither Raft nor an HTTP client.
 
 use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -145,6 +146,15 @@ pub trait StateView: Send + Sync + 'static {
         Box::pin(futures::stream::pending())
     }
 
+    /// Tells all replicas that the readers who wait for a credential now would wait in vain. The
+    /// message bypasses the log, and may be lost.
+    fn turn_away_readers(&self, _credential: &CredentialId) {}
+
+    /// The credentials whose readers are turned away after this call.
+    fn turned_away(&self) -> BoxStream<'static, Arc<BTreeSet<CredentialId>>> {
+        Box::pin(futures::stream::pending())
+    }
+
     /// Duration of the current contact with a leader that has a quorum; zero without contact.
     fn contact_duration(&self) -> Duration;
 
@@ -209,6 +219,12 @@ pub trait Minter: Send + Sync + 'static {
     /// time limit. The caller passes the returned [`Admission`] on to the mint, through its
     /// [deadline](crate::mint::MintDeadline::admission).
     fn admit(&self, mint: DueMint<'_>) -> BoxFuture<'static, Admission>;
+
+    /// A place among the readers whom the issuer's rate limit can serve in time, to be kept until
+    /// the mint is admitted. `None` if all are taken.
+    fn place_for_reader(&self, _mint: DueMint<'_>) -> Option<Admission> {
+        Some(Box::new(()))
+    }
 
     /// Waits until this replica holds back requests to the issuer of a mint because earlier ones
     /// failed.

@@ -18,7 +18,7 @@ use evermint_core::port::{FinishedLogin, Minter, Prober};
 use evermint_core::port::{NewClient, Registration};
 use evermint_core::profile::login::ConnectionValue;
 use evermint_core::secret::Secret;
-use evermint_core::strategy::Strategy;
+use evermint_core::strategy::{ReplayPolicy, Strategy};
 use futures::future::BoxFuture;
 
 use crate::config::Config;
@@ -79,6 +79,11 @@ impl HttpMinter {
     /// The issuers that got requests, by host and port, and whether their circuit breaker is open.
     pub fn breakers(&self) -> Vec<(String, bool)> {
         self.context.transport.limiters.breakers()
+    }
+
+    /// The issuers whose failed mints keep costing single-use grants, by host and port.
+    pub fn losing_grants(&self) -> Vec<String> {
+        self.context.transport.limiters.losing_grants()
     }
 
     /// The commands of the strategy `exec` by name, each with the workspaces that may use it. Blocks
@@ -197,11 +202,25 @@ impl Minter for HttpMinter {
                     priority: mint.priority,
                     needed_by: mint.needed_by,
                 };
-                let permit = limiter.admit(mint.requester.clone(), urgency);
-                Box::pin(async { Box::new(permit.await) as Admission })
+                let requester = mint.requester.clone();
+                let is_timed =
+                    mint.is_attended || matches!(mint.config.replay, ReplayPolicy::Grace(_));
+                Box::pin(async move {
+                    if requester.is_suspect && !is_timed {
+                        limiter.leave_probes_to_others(&requester).await;
+                    }
+                    Box::new(limiter.admit(requester, urgency).await) as Admission
+                })
             }
             // The mint itself sends no request, or fails with the reason.
             None => Box::pin(ready(Box::new(()) as Admission)),
+        }
+    }
+
+    fn place_for_reader(&self, mint: DueMint<'_>) -> Option<Admission> {
+        match self.limiter(mint) {
+            Some(limiter) => limiter.place_for_reader(mint.requester),
+            None => Some(Box::new(())),
         }
     }
 

@@ -592,11 +592,19 @@ impl StateView for Node {
     }
 
     fn announce_reader(&self, credential: &CredentialId) {
-        self.0.local.readers.add(credential);
+        self.0.local.readers.waiting.add(credential);
     }
 
     fn announced_readers(&self) -> BoxStream<'static, Vec<CredentialId>> {
-        self.0.local.readers.subscribe()
+        self.0.local.readers.waiting.subscribe()
+    }
+
+    fn turn_away_readers(&self, credential: &CredentialId) {
+        self.0.local.readers.turned_away.add(credential);
+    }
+
+    fn turned_away(&self) -> BoxStream<'static, Arc<BTreeSet<CredentialId>>> {
+        self.0.local.readers.turned_away.subscribe()
     }
 
     fn max_clock_lead(&self) -> Option<Duration> {

@@ -341,6 +341,7 @@ impl Minter for IssuerClient {
             Outage {
                 cause: "the circuit breaker is open".to_owned(),
                 is_of_one_app: false,
+                is_lasting: false,
             }
         })
     }

@@ -111,14 +111,7 @@ impl World {
         self.process_of(still_blocked).call(users::read_all);
         self.run_until(FAULTS_END_MS);
 
-        // A user for whom every replica has failed is in the pause between two rounds (G14).
-        let state = self.checks.newest();
-        let pausing = users::count_unminted_after_round(&state);
-        note(format!(
-            "{pausing} of {BACKLOG} users wait for another round"
-        ));
-
-        let waiting = users::count_unminted(&state) - pausing;
+        let waiting = users::count_unminted(&self.checks.newest());
         if waiting > 0 {
             violated("failover", format!("{waiting} users have no token"));
         }

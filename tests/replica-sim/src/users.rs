@@ -1,7 +1,6 @@
 //! A connector with many users, for the scenarios that need a backlog or several batches.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use evermint_core::command::{
@@ -9,7 +8,7 @@ use evermint_core::command::{
     UpdateConnector,
 };
 use evermint_core::connector::{BATCH_MAX, Connector};
-use evermint_core::credential::{Credential, RefreshConfig};
+use evermint_core::credential::RefreshConfig;
 use evermint_core::id::{CredentialId, ProviderId};
 use evermint_core::port::{Proposer as _, StateView as _};
 use evermint_core::secret::Secret;
@@ -133,20 +132,6 @@ pub fn count_unchanged(state: &State) -> usize {
 
 /// The number of users who have never had a token.
 pub fn count_unminted(state: &State) -> usize {
-    unminted(state).count()
-}
-
-/// The number of those that each replica has tried to mint.
-pub fn count_unminted_after_round(state: &State) -> usize {
-    let failovers = unminted(state).filter_map(|connection| connection.failover.as_ref());
-    failovers
-        .filter(|failover| failover.next_round_at.is_some())
-        .count()
-}
-
-fn unminted(state: &State) -> impl Iterator<Item = &Arc<Credential>> {
-    state.connection_credentials().filter(|connection| {
-        let refresh = connection.refresh.as_ref();
-        refresh.is_some_and(|refresh| refresh.last_mint_at.is_none())
-    })
+    let refreshes = state.connection_credentials().flat_map(|c| &c.refresh);
+    refreshes.filter(|r| r.last_mint_at.is_none()).count()
 }

@@ -1,6 +1,6 @@
 //! Offering credentials to another replica while this replica's circuit breaker is open.
 
-use evermint_core::command::{AssignShards, RegisterReplica};
+use evermint_core::command::{AssignShards, PassCredential, RegisterReplica};
 use tokio::time::sleep;
 
 use super::*;
@@ -9,7 +9,7 @@ use super::*;
 const CREDENTIALS: u128 = 240;
 
 /// Adds a second replica that owns one shard, but runs no actors.
-fn add_replica(world: &World) {
+pub(super) fn add_replica(world: &World) {
     let apply = |command| world.cluster.apply(command).outcome.unwrap();
     apply(Command::RegisterReplica(RegisterReplica {
         installation: InstallationId(2),
@@ -141,5 +141,43 @@ async fn an_expired_backlog_moves_slowly_even_if_another_replica_can_mint() {
     mint_elsewhere(&world);
     sleep(Duration::from_millis(4_050)).await;
     assert_eq!(before - still_here(&world), 120);
+    assert!(tree.shutdown(Duration::from_secs(60)).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_credential_that_every_replica_has_tried_moves_again_as_soon_as_mints_resume() {
+    let (world, tree) = blocked_replica(2 * LIFETIME).await;
+    let id = world
+        .cluster
+        .state()
+        .credentials
+        .values()
+        .find(|c| c.shard != ShardId(0))
+        .unwrap()
+        .id
+        .clone();
+    let current = || Arc::clone(&world.cluster.state().credentials[&id]);
+
+    // The second replica fails too, so the rounds become rarer.
+    let mut rounds = 0;
+    while current().movable_from().since(world.cluster.now()) < Duration::from_secs(60) {
+        sleep(Duration::from_secs(1)).await;
+        if current().shard == ShardId(0) {
+            rounds += 1;
+            world.done(Command::PassCredential(PassCredential {
+                credential: id.clone(),
+                owner: ReplicaId(2),
+                attempt: current().attempt,
+                cause: "the breaker is open".to_owned(),
+            }));
+        }
+    }
+    assert!(rounds < 6, "{rounds}");
+    sleep(Duration::from_secs(20)).await;
+    assert_ne!(current().shard, ShardId(0));
+
+    mint_elsewhere(&world);
+    sleep(Duration::from_secs(3)).await;
+    assert_eq!(current().shard, ShardId(0));
     assert!(tree.shutdown(Duration::from_secs(60)).await);
 }

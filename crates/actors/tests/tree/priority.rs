@@ -110,3 +110,26 @@ async fn abandoned_mints_give_up_their_actors_and_all_run_in_the_end() {
     assert_eq!(w.minter.orders().len(), 100);
     assert!(tree.shutdown(Duration::from_secs(60)).await);
 }
+
+#[tokio::test(start_paused = true)]
+async fn each_reader_is_turned_away_in_a_lasting_outage_unless_another_replica_may_help() {
+    for is_alone in [true, false] {
+        let (w, tree) = with_waiting_mint(FEATURE_LEVEL).await;
+        let mut turned_away = w.cluster.turned_away();
+        let mut is_turned_away = async || {
+            w.cluster.announce_reader(&id(1));
+            let next = tokio::time::timeout(SECOND / 2, futures::StreamExt::next(&mut turned_away));
+            next.await.is_ok_and(|ids| ids.unwrap().contains(&id(1)))
+        };
+        assert!(!is_turned_away().await);
+
+        if !is_alone {
+            failover::add_replica(&w);
+        }
+        w.minter.set_breaker_open(true);
+        for _ in 0..2 {
+            assert_eq!(is_turned_away().await, is_alone);
+        }
+        assert!(tree.shutdown(60 * SECOND).await);
+    }
+}

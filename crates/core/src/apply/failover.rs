@@ -60,6 +60,13 @@ impl Tx<'_> {
 
         let is_current = credential.attempt == command.attempt
             && failover::owner_of(self.state, credential.shard) == Some(command.owner);
+
+        // The owner keeps the pause between two rounds, unless it sees the issuer's mints resume.
+        if self.state.has(Feature::EarlyRounds)
+            && let Some(failover) = &mut credential.failover
+        {
+            failover.next_round_at = None;
+        }
         if !is_current || now < credential.movable_from() {
             return Ok(Done::Changed(false));
         }

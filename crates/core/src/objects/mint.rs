@@ -54,6 +54,8 @@ pub struct Outage {
     pub cause: String,
     /// Whether only the requests of the mint's OAuth app are known to fail.
     pub is_of_one_app: bool,
+    /// Whether it has outlasted a reader's wait, and no probe is about to show its end.
+    pub is_lasting: bool,
 }
 
 /// The right to send one request to an issuer, within the issuer's limits. Dropping it returns the

@@ -43,7 +43,8 @@ pub struct Failover {
     pub tried: BTreeSet<ReplicaId>,
     /// The time of the first failure since the last successful mint.
     pub failing_since: Option<UnixMs>,
-    /// The earliest start of the next round, once every replica has failed.
+    /// The earliest start of the next round, once every replica has failed, unless the issuer's
+    /// mints resume before that.
     pub next_round_at: Option<UnixMs>,
 }
 

@@ -15,6 +15,9 @@ use crate::strategy::ReplayPolicy;
 use crate::time::UnixMs;
 use crate::version::Feature;
 
+/// The longest time for which a reader waits for a mint.
+pub const READER_WAIT: Duration = Duration::from_secs(10);
+
 /// How long a reader counts as waiting after its request or its last announcement.
 pub const READER_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -102,8 +105,12 @@ impl Credential {
 
     /// Whether the next mint repeats a lost one, and saves the grant only if it is sent in time.
     fn is_retried_in_grace_period(&self, refresh: &Refresh) -> bool {
-        let has_lost_mint = refresh.lost.is_some() || self.doubt().is_some();
-        has_lost_mint && matches!(refresh.config.replay, ReplayPolicy::Grace(_))
+        self.has_lost_mint() && matches!(refresh.config.replay, ReplayPolicy::Grace(_))
+    }
+
+    /// Whether a mint since the last success is in doubt, or was given up as lost.
+    pub fn has_lost_mint(&self) -> bool {
+        self.doubt().is_some() || self.refresh.iter().any(|refresh| refresh.lost.is_some())
     }
 
     /// Whether it is a connection whose next mint no operator depends on.

@@ -16,6 +16,8 @@ use crate::strategy::ReplayPolicy;
 pub struct Requester {
     /// The credential's workspace. Workspaces also take turns in an issuer's queue.
     pub workspace: Workspace,
+    /// A hash of the token endpoint.
+    pub endpoint: u64,
     /// A hash of the token endpoint and the OAuth client.
     pub app: u64,
     /// Whether its last mint failed in a way that its own material may have caused. Such
@@ -23,22 +25,29 @@ pub struct Requester {
     pub is_suspect: bool,
     /// Whether its grant can be lost with a response, because its refresh token is single-use.
     pub risks_grant: bool,
+    /// Whether its last request may have reached the issuer, and has brought neither a token nor a
+    /// refusal.
+    pub may_have_spent_grant: bool,
 }
 
 impl Requester {
     /// The requester of a mint for `credential` with `config`.
     pub fn new(credential: &Credential, config: &RefreshConfig) -> Self {
         let client = config.material.get("client_id").map_or("", String::as_str);
-        let is_suspect = credential.refresh.as_ref().is_some_and(|refresh| {
-            let cause = refresh.backoff().map(|backoff| backoff.cause);
-            refresh.failures() > 0 && cause != Some(BackoffCause::Unreachable)
-        });
+        let endpoint = xxh3_64(config.token_url.as_bytes());
+        let refresh = credential.refresh.as_ref();
+        let cause = refresh.and_then(|refresh| Some(refresh.backoff()?.cause));
+        let is_suspect = refresh.is_some_and(|refresh| refresh.failures() > 0)
+            && cause != Some(BackoffCause::Unreachable);
 
         Self {
             workspace: credential.workspace.clone(),
-            app: xxh3_64_with_seed(client.as_bytes(), xxh3_64(config.token_url.as_bytes())),
+            endpoint,
+            app: xxh3_64_with_seed(client.as_bytes(), endpoint),
             is_suspect,
             risks_grant: config.strategy.consumes_material() && config.replay != ReplayPolicy::Safe,
+            may_have_spent_grant: credential.has_lost_mint()
+                || cause == Some(BackoffCause::Unavailable),
         }
     }
 }

@@ -202,6 +202,8 @@ pub enum Feature {
     People,
     /// A refused connection that nobody reads waits for minutes before its first retry.
     RareConnectionRetries,
+    /// An owner may pass a credential on before the pause between two rounds of failover is over.
+    EarlyRounds,
 }
 
 impl Feature {
@@ -271,7 +273,7 @@ impl Feature {
             | Self::BatchedReschedules
             | Self::PackedRecords
             | Self::AnnouncedReaders => LEVEL_11,
-            Self::People | Self::RareConnectionRetries => LEVEL_12,
+            Self::People | Self::RareConnectionRetries | Self::EarlyRounds => LEVEL_12,
         }
     }
 }

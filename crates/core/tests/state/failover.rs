@@ -6,7 +6,7 @@ use evermint_core::command::{AssignShards, Command, Done, PassCredential, Regist
 use evermint_core::id::{InstallationId, ReplicaId, ShardId};
 use evermint_core::mint::FailureClass;
 use evermint_core::strategy::{ReplayPolicy, Strategy};
-use evermint_core::version::{FEATURE_LEVEL, LEVEL_4, LEVEL_6};
+use evermint_core::version::{FEATURE_LEVEL, LEVEL_4, LEVEL_6, LEVEL_11};
 
 use crate::support::*;
 
@@ -89,21 +89,30 @@ fn the_only_replica_that_can_mint_is_found_and_the_credential_returns_later() {
 }
 
 #[test]
-fn a_credential_that_waits_everywhere_stops_moving() {
-    let mut w = cluster(FEATURE_LEVEL);
+fn a_credential_that_waits_everywhere_pauses_at_home_until_its_owner_passes_it_on() {
+    check_round(LEVEL_11, false);
+    check_round(FEATURE_LEVEL, true);
+}
+
+fn check_round(level: u32, may_end_pause: bool) {
+    let mut w = cluster(level);
     let home = owner(&w);
-    let mut pass = || {
+    let pass = |w: &mut World| {
         let command = PassCredential {
             credential: token(),
-            owner: owner(&w),
+            owner: owner(w),
             attempt: w.token().attempt,
             cause: "the breaker is open".to_owned(),
         };
         w.propose(Command::PassCredential(command)) == Ok(Done::Changed(true))
     };
 
-    assert_eq!([(); 4].map(|()| pass()), [true, true, true, false]);
+    assert_eq!([(); 3].map(|()| pass(&mut w)), [true; 3]);
     assert_eq!(owner(&w), home);
+    assert!(w.token().movable_from() > w.state.meta.clock);
+
+    assert_eq!(pass(&mut w), may_end_pause);
+    assert_eq!(owner(&w) != home, may_end_pause);
 }
 
 /// G16. Level 4 has the rules of release 0.1.3.

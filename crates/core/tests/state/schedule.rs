@@ -124,6 +124,7 @@ fn each_event_has_the_result_that_the_page_gives() {
 #[test]
 fn each_row_of_the_page_has_a_case() {
     let cases = cases();
+    assert!(rows().count() > 20);
     for row in rows() {
         assert!(
             cases.iter().any(|case| row.starts_with(case.event)),
@@ -134,9 +135,10 @@ fn each_row_of_the_page_has_a_case() {
 
 /// The rows of the table below its heading, without their first bar.
 fn rows() -> impl Iterator<Item = &'static str> {
-    PAGE.lines()
-        .filter_map(|line| line.strip_prefix("| "))
-        .skip(2)
+    let table = PAGE
+        .lines()
+        .skip_while(|line| !line.starts_with("| Event |"));
+    table.map_while(|line| line.strip_prefix("| ")).skip(2)
 }
 
 fn cells(row: &str) -> [&str; 4] {

@@ -37,6 +37,7 @@ enum BreakerState {
         backoff: Duration,
     },
     Probing {
+        since: Instant,
         backoff: Duration,
     },
 }
@@ -79,8 +80,11 @@ impl Breaker {
         self.peek(now)?;
         match self.state {
             BreakerState::Closed { .. } => Ok(AdmittedAs::Normal),
-            BreakerState::Open { backoff, .. } | BreakerState::Probing { backoff } => {
-                self.state = BreakerState::Probing { backoff };
+            BreakerState::Open { backoff, .. } | BreakerState::Probing { backoff, .. } => {
+                self.state = BreakerState::Probing {
+                    since: now,
+                    backoff,
+                };
                 Ok(AdmittedAs::Probe)
             }
         }
@@ -115,6 +119,15 @@ impl Breaker {
         matches!(self.state, BreakerState::Probing { .. })
     }
 
+    /// Whether no result of a probe is imminent: the breaker pauses, or its probe hangs.
+    pub(crate) fn is_stalled(&self, now: Instant) -> bool {
+        match self.state {
+            BreakerState::Closed { .. } => false,
+            BreakerState::Open { until, .. } => now < until,
+            BreakerState::Probing { since, .. } => now - since > PROBE_HINT,
+        }
+    }
+
     /// The issuer did not answer, or answered with a server error. Returns the backoff if the
     /// breaker opened.
     pub(crate) fn failed(&mut self, now: Instant) -> Option<Duration> {
@@ -126,7 +139,7 @@ impl Breaker {
                 }
                 self.rules.backoff
             }
-            BreakerState::Probing { backoff } => (*backoff * 2)
+            BreakerState::Probing { backoff, .. } => (*backoff * 2)
                 .max(self.rules.backoff)
                 .min(self.rules.backoff_max),
             // The request started before the breaker opened.
@@ -142,7 +155,7 @@ impl Breaker {
 
     /// The probe ended without information about the issuer.
     pub(crate) fn abandon_probe(&mut self, now: Instant) {
-        if let BreakerState::Probing { backoff } = &self.state {
+        if let BreakerState::Probing { backoff, .. } = &self.state {
             self.state = BreakerState::Open {
                 since: now,
                 until: now,

@@ -5,6 +5,7 @@
 //!
 //! - If a circuit breaker is open, it waits until that closes, or until it may be the *probe*, the
 //!   one request that tests the issuer.
+//! - With a single-use refresh token, it waits if its endpoint has been losing responses.
 //! - A *background* mint waits for the part of the slots that such mints may use. Nobody
 //!   waits for it, or it is the mint of a *suspect* credential, whose last mint failed in a way that
 //!   its own material may have caused.
@@ -21,7 +22,7 @@ use std::convert::Infallible;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use evermint_core::mint::Outage;
+use evermint_core::mint::{Admission, Outage};
 use evermint_core::priority::Priority;
 use evermint_core::requester::Requester;
 use evermint_core::time::millis;
@@ -31,7 +32,10 @@ use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use crate::config::Config;
 use crate::limits::app_shares::{AppShares, Share};
 use crate::limits::breaker::{Breaker, BreakerRules};
+use crate::limits::grant_guards::{GrantGuards, Risk};
 use crate::limits::queue::{QueueHead, Urgency, UrgencyQueue};
+use crate::limits::rate::RateLimit;
+use crate::limits::reader_places::ReaderPlaces;
 use crate::limits::scoped_breakers::{Reach, Scope, ScopedBreakers, is_suspect, scopes};
 
 /// Maximum number of issuers with a state. Above it, idle ones are removed.
@@ -77,6 +81,13 @@ impl IssuerLimiters {
             .collect()
     }
 
+    /// The issuers whose failed mints keep costing grants.
+    pub(crate) fn losing_grants(&self) -> Vec<String> {
+        let limiters = locked(&self.limiters);
+        let losing = limiters.values().filter(|l| l.guards.is_losing_grants());
+        losing.map(|limiter| limiter.issuer.clone()).collect()
+    }
+
     /// The limiter of one issuer.
     pub(crate) fn for_issuer(&self, authority: &str) -> Arc<IssuerLimiter> {
         let mut limiters = locked(&self.limiters);
@@ -107,10 +118,8 @@ const AWAITED_PAUSE_MAX: Duration = Duration::from_secs(5);
 const PROBE_WAIT: Duration = Duration::from_secs(2);
 const PROBE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// At their rate limits, all issuers admit mints at the same moments, with this interval. Mints
-/// that start together share messages and syncs. A longer interval saves more CPU time, but its
-/// larger groups delay reads.
-const GROUP_INTERVAL: Duration = Duration::from_millis(100);
+/// The longest time for which a suspect credential leaves the probes of an outage to others.
+const YIELD_MAX: Duration = Duration::from_secs(600);
 
 /// Limits the requests to one issuer.
 #[derive(Debug)]
@@ -120,6 +129,8 @@ pub(crate) struct IssuerLimiter {
     queue: Arc<UrgencyQueue>,
     slots: Arc<Semaphore>,
     shares: Arc<AppShares>,
+    guards: Arc<GrantGuards>,
+    readers: Arc<ReaderPlaces>,
     /// The mints that nobody waits for, such as keep-alives. Only the head of this queue joins
     /// `queue`.
     unawaited: Arc<UrgencyQueue>,
@@ -155,6 +166,8 @@ impl IssuerLimiter {
             queue: Arc::default(),
             slots: Arc::new(Semaphore::new(limits.concurrency as usize)),
             shares: Arc::new(AppShares::new(limits.concurrency as usize)),
+            guards: Arc::new(GrantGuards::new(limits.breaker.failures)),
+            readers: Arc::new(ReaderPlaces::new(limits.rate.interval)),
             unawaited: Arc::default(),
             suspects: Arc::default(),
             background_slots: Arc::new(Semaphore::new(
@@ -189,6 +202,20 @@ impl IssuerLimiter {
         }
     }
 
+    /// A place among the readers whom the rate limit can serve in time.
+    pub(crate) fn place_for_reader(&self, requester: &Requester) -> Option<Admission> {
+        Some(Box::new(self.readers.take(&requester.workspace)?))
+    }
+
+    /// Lets a suspect credential wait while others probe an outage. Each failure would lengthen its
+    /// own backoff, which outlasts the outage.
+    pub(crate) async fn leave_probes_to_others(&self, requester: &Requester) {
+        let until = Instant::now() + YIELD_MAX;
+        while Instant::now() < until && locked(&self.breakers).has_other_probes(requester) {
+            sleep(RECOVERY_POLL_INTERVAL).await;
+        }
+    }
+
     /// Keeps the pauses of the requester's breakers short, for as long as somebody is waiting.
     async fn hasten_probes(&self, requester: &Requester) -> Infallible {
         loop {
@@ -199,7 +226,7 @@ impl IssuerLimiter {
     }
 
     /// Takes a mint through the steps in the module's documentation. It starts over if its app has
-    /// no share left, or if a breaker opens while it waits.
+    /// no share left, or if a breaker or a guard begins to hold it back while it waits.
     async fn admit_in(
         self: &Arc<Self>,
         lane: Lane,
@@ -216,10 +243,11 @@ impl IssuerLimiter {
             // If a breaker is still open, this mint is its probe. Other mints wait for the result,
             // so it gets the regular priority.
             let probe_turns = self.wait_for_breakers(lane, requester, urgency).await;
-            let lane = if probe_turns.is_empty() {
-                lane
+            let is_probe = !probe_turns.is_empty();
+            let (lane, guard_turn) = if is_probe {
+                (Lane::Regular, None)
             } else {
-                Lane::Regular
+                (lane, self.guards.wait(requester, urgency).await)
             };
 
             let background_turn = match lane {
@@ -236,11 +264,16 @@ impl IssuerLimiter {
             }
 
             let turn = lane.wait_in(&self.queue, requester, urgency).await;
+            let risk = self.guards.try_take(requester, urgency.priority);
+            if risk.is_none() && !is_probe {
+                app_turn = None;
+                continue;
+            }
             let Some(share) = self.shares.try_take(requester) else {
                 // The app has used up its shares. Let the mints of other apps pass, and wait in the
                 // app's own queue. `background_turn` is kept, so that only one mint of each
                 // background queue waits here.
-                drop((turn, background_slot, probe_turns));
+                drop((turn, background_slot, probe_turns, guard_turn, risk));
                 if app_turn.is_none() {
                     app_turn = Some(
                         lane.wait_in(&self.shares.queue(requester), requester, urgency)
@@ -260,6 +293,7 @@ impl IssuerLimiter {
             if let Some(mut permit) = self.next_permit(requester).await {
                 permit.share = Some(share);
                 permit._background_slot = background_slot;
+                permit._risk = risk;
                 return permit;
             }
         }
@@ -332,6 +366,7 @@ impl IssuerLimiter {
                 self.issuer
             ),
             is_of_one_app: reach == Reach::OneApp,
+            is_lasting: locked(&self.breakers).is_lasting(&requester, Instant::now()),
         }
     }
 
@@ -419,6 +454,7 @@ impl IssuerLimiter {
             share: None,
             _slot: slot,
             _background_slot: None,
+            _risk: None,
         })
     }
 
@@ -460,6 +496,7 @@ pub(crate) struct IssuerPermit {
     share: Option<Share>,
     _slot: OwnedSemaphorePermit,
     _background_slot: Option<OwnedSemaphorePermit>,
+    _risk: Option<Risk>,
 }
 
 impl IssuerPermit {
@@ -475,11 +512,17 @@ impl IssuerPermit {
 
     /// The issuer has granted the request.
     pub(crate) fn succeeded(self) {
+        if let Some(requester) = &self.requester {
+            self.limiter.guards.succeeded(requester);
+        }
         self.responded(ScopedBreakers::succeeded);
     }
 
     /// The issuer has refused the request. If a breaker stays open, the next mint probes it.
     pub(crate) fn refused(self) {
+        if let Some(requester) = &self.requester {
+            self.limiter.guards.refused(requester);
+        }
         self.responded(ScopedBreakers::refused);
     }
 
@@ -527,8 +570,12 @@ impl IssuerPermit {
         }
         let probed = std::mem::take(&mut self.probed);
         let blamed = self.requester.as_ref();
-        let Some(backoff) = locked(&self.limiter.breakers).failed(blamed, &probed, Instant::now())
-        else {
+        let backoff = locked(&self.limiter.breakers).failed(blamed, &probed, Instant::now());
+        if let Some(blamed) = blamed {
+            let limiter = &self.limiter;
+            limiter.guards.failed(blamed, limiter.is_down(blamed));
+        }
+        let Some(backoff) = backoff else {
             return;
         };
 
@@ -548,57 +595,6 @@ impl IssuerPermit {
 impl Drop for IssuerPermit {
     fn drop(&mut self) {
         locked(&self.limiter.breakers).abandoned(&self.probed, Instant::now());
-    }
-}
-
-/// A rate limiter with the generic cell rate algorithm (GCRA).
-#[derive(Clone, Copy, Debug)]
-struct RateLimit {
-    interval: Duration,
-    /// How far reservations may be ahead of the clock without waiting.
-    burst: Duration,
-    /// The theoretical arrival time of the next request; `None` before the first one.
-    next: Option<Instant>,
-    /// The time from which multiples of [`GROUP_INTERVAL`] are counted; the same for all issuers.
-    first_group: Instant,
-}
-
-impl RateLimit {
-    fn new(per_minute: u32) -> Self {
-        let interval = Duration::from_secs(60) / per_minute.max(1);
-        Self {
-            interval,
-            burst: Duration::from_secs(1).saturating_sub(interval),
-            next: None,
-            first_group: Instant::now(),
-        }
-    }
-
-    /// The time until which a mint waits so that it starts together with others; `None` if the rate
-    /// allows a request now.
-    ///
-    /// This is the time at which the rate next allows one, rounded up to [`GROUP_INTERVAL`]. It is
-    /// never later than `next`, because waiting beyond that would leave part of the rate unused.
-    fn next_group(&self, now: Instant) -> Option<Instant> {
-        let next = self.next.filter(|next| *next > now + self.burst)?;
-        let allowed_after = next - self.burst - self.first_group;
-        let groups = millis(allowed_after).div_ceil(millis(GROUP_INTERVAL));
-        let start = Duration::from_millis(groups * millis(GROUP_INTERVAL));
-        Some(next.min(self.first_group + start))
-    }
-
-    /// Reserves the next request that the rate allows, and returns the time to wait for it.
-    ///
-    /// # Errors
-    /// The time to wait, if it is longer than `max_wait`. Then nothing is reserved.
-    fn reserve(&mut self, now: Instant, max_wait: Duration) -> Result<Duration, Duration> {
-        let arrival = self.next.map_or(now, |next| next.max(now));
-        let wait = (arrival - now).saturating_sub(self.burst);
-        if wait > max_wait {
-            return Err(wait);
-        }
-        self.next = Some(arrival + self.interval);
-        Ok(wait)
     }
 }
 

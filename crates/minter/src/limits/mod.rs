@@ -2,6 +2,9 @@
 
 mod app_shares;
 pub(crate) mod breaker;
+mod grant_guards;
 pub(crate) mod issuer_limiter;
 pub(crate) mod queue;
+mod rate;
+mod reader_places;
 pub(crate) mod scoped_breakers;

@@ -245,6 +245,11 @@ impl UrgencyQueue {
         turn.await.expect("a turn is sent or stays in the queue")
     }
 
+    /// Whether a waiter has the turn.
+    pub(crate) fn is_taken(&self) -> bool {
+        self.lock().is_taken
+    }
+
     /// The number of waiters.
     #[cfg(test)]
     pub(crate) fn len(&self) -> usize {

@@ -21,6 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use evermint_core::id::Workspace;
+use evermint_core::priority::READER_WAIT;
 use evermint_core::requester::Requester;
 use tokio::time::Instant;
 
@@ -96,6 +97,9 @@ struct Failing {
     is_throttled: bool,
     /// Whether one of the failed requests may have spent a single-use refresh token.
     has_risked_grant: bool,
+    /// Whether a request was refused since the last failure.
+    has_refused: bool,
+    opened_at: Option<Instant>,
 }
 
 impl ScopedBreakers {
@@ -132,6 +136,22 @@ impl ScopedBreakers {
             Group::App(..) => Reach::OneApp,
             Group::Workspace(_) | Group::Issuer => Reach::SeveralApps,
         })
+    }
+
+    /// Whether the outage has outlasted a reader's wait, and no probe is about to show its end.
+    pub(crate) fn is_lasting(&self, requester: &Requester, now: Instant) -> bool {
+        let mut failing = scopes(Some(requester)).filter_map(|scope| self.failing.get(&scope));
+        failing.any(|failing| {
+            failing.opened_at.is_some_and(|at| now - at >= READER_WAIT)
+                && failing.breaker.is_stalled(now)
+        })
+    }
+
+    /// Whether credentials that are not suspect wait to probe an outage that includes `requester`.
+    pub(crate) fn has_other_probes(&self, requester: &Requester) -> bool {
+        let scopes = scopes_in_set(Some(requester), false);
+        let mut failing = scopes.filter_map(|scope| self.failing.get(&scope));
+        failing.any(|f| f.breaker.is_open() && !f.has_refused && f.queue.is_taken())
     }
 
     /// The queue of a scope, if its breaker is open.
@@ -229,12 +249,17 @@ impl ScopedBreakers {
         was_failing
     }
 
-    /// Like [`succeeded`](Self::succeeded), but changes nothing if the failures of one of the
+    /// Like [`succeeded`](Self::succeeded), but closes nothing if the failures of one of the
     /// request's breakers may have cost grants.
     pub(crate) fn refused(&mut self, requester: Option<&Requester>) -> bool {
-        let has_risked_grant = |scope| self.failing.get(&scope).is_some_and(|f| f.has_risked_grant);
-        let mut both_sets = scopes_in_set(requester, false).chain(scopes_in_set(requester, true));
-        !both_sets.any(has_risked_grant) && self.succeeded(requester)
+        let mut has_risked_grant = false;
+        for scope in scopes_in_set(requester, false).chain(scopes_in_set(requester, true)) {
+            if let Some(failing) = self.failing.get_mut(&scope) {
+                failing.has_refused = true;
+                has_risked_grant |= failing.has_risked_grant;
+            }
+        }
+        !has_risked_grant && self.succeeded(requester)
     }
 
     /// Counts a failed request. `blamed` is the requester that may have caused the failure, or
@@ -265,7 +290,11 @@ impl ScopedBreakers {
             let failing = self.entry(scope);
             failing.is_throttled = false;
             failing.has_risked_grant |= blamed.is_some_and(|blamed| blamed.risks_grant);
+            failing.has_refused = false;
             longest = longest.max(failing.breaker.failed(now));
+            if failing.breaker.is_open() {
+                failing.opened_at.get_or_insert(now);
+            }
         }
         longest
     }
@@ -276,6 +305,8 @@ impl ScopedBreakers {
             queue: Arc::new(UrgencyQueue::from_both_ends()),
             is_throttled: false,
             has_risked_grant: false,
+            has_refused: false,
+            opened_at: None,
         })
     }
 

@@ -329,9 +329,11 @@ async fn refusals_between_lost_responses_do_not_keep_the_breaker_closed() {
     ];
     let deadline = Arc::new(SingleUse(Requester {
         workspace: Workspace::default_workspace(),
+        endpoint: 0,
         app: 0,
         is_suspect: false,
         risks_grant: true,
+        may_have_spent_grant: false,
     }));
 
     for loss in &losses {

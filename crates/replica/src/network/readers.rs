@@ -1,7 +1,8 @@
-//! Tells the owners of credentials that readers are waiting on this replica, outside of the log.
+//! Tells the owners of credentials that readers are waiting on this replica, outside of the log,
+//! and tells all replicas which readers an owner turns away.
 //!
-//! These announcements only set the [priority](evermint_core::priority) of a mint, and a reader
-//! repeats them. So they are not retried, and are dropped when there are too many.
+//! These messages only set the [priority](evermint_core::priority) of a mint or shorten a wait, and
+//! a reader causes new ones. So they are not retried, and are dropped when there are too many.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -33,13 +34,20 @@ const CREDENTIALS_MAX: usize = 16_384;
 const RECEIVED_MAX: usize = 64;
 
 /// The announcements that this replica sends and receives.
+#[derive(Default)]
 pub(crate) struct Announcements {
-    unsent: Mutex<BTreeSet<CredentialId>>,
-    has_unsent: Notify,
-    received: broadcast::Sender<Vec<CredentialId>>,
+    pub(crate) waiting: Channel<Vec<CredentialId>>,
+    pub(crate) turned_away: Channel<Arc<BTreeSet<CredentialId>>>,
 }
 
-impl Default for Announcements {
+/// One kind of message, which is received as `T`.
+pub(crate) struct Channel<T> {
+    unsent: Mutex<BTreeSet<CredentialId>>,
+    has_unsent: Notify,
+    received: broadcast::Sender<T>,
+}
+
+impl<T> Default for Channel<T> {
     fn default() -> Self {
         Self {
             unsent: Mutex::default(),
@@ -49,7 +57,7 @@ impl Default for Announcements {
     }
 }
 
-impl Announcements {
+impl<T: Clone + Default + Send + 'static> Channel<T> {
     /// Adds a credential to the next round.
     pub(crate) fn add(&self, credential: &CredentialId) {
         let mut unsent = lock(&self.unsent);
@@ -59,41 +67,66 @@ impl Announcements {
         self.has_unsent.notify_one();
     }
 
-    /// Passes announcements on to this replica's actors.
-    pub(crate) fn deliver(&self, credentials: Vec<CredentialId>) {
-        // The actors may not run yet.
-        let _ = self.received.send(credentials);
+    /// Passes a message on to this replica's actors or readers.
+    pub(crate) fn deliver(&self, credentials: T) {
+        // Nobody may be listening.
+        drop(self.received.send(credentials));
     }
 
-    /// The announcements that are delivered from now on.
-    pub(crate) fn subscribe(&self) -> BoxStream<'static, Vec<CredentialId>> {
+    /// The messages that are delivered from now on.
+    pub(crate) fn subscribe(&self) -> BoxStream<'static, T> {
         stream::unfold(self.received.subscribe(), |mut receiver| async move {
             match receiver.recv().await {
                 Ok(credentials) => Some((credentials, receiver)),
-                Err(RecvError::Lagged(_)) => Some((Vec::new(), receiver)),
+                Err(RecvError::Lagged(_)) => Some((T::default(), receiver)),
                 Err(RecvError::Closed) => None,
             }
         })
         .boxed()
     }
+
+    /// Waits for the credentials of the next round.
+    async fn take(&self) -> BTreeSet<CredentialId> {
+        self.has_unsent.notified().await;
+        std::mem::take(&mut *lock(&self.unsent))
+    }
 }
 
-/// Sends the announcements to their owners, until the replica stops.
+/// Sends both kinds of message, until the replica stops.
 pub(crate) async fn run(local: Arc<Local>) {
+    tokio::join!(announce_waiting(&local), announce_turned_away(&local));
+}
+
+async fn announce_waiting(local: &Local) {
     loop {
-        local.readers.has_unsent.notified().await;
-        let messages = take_by_owner(&local).into_iter();
-        join_all(messages.map(|(owner, credentials)| send(&local, owner, credentials))).await;
+        let mut by_owner = by_owner(local, local.readers.waiting.take().await);
+        if let Some(own) = by_owner.remove(&local.me.replica) {
+            local.readers.waiting.deliver(own);
+        }
+        let messages = by_owner.iter();
+        join_all(messages.map(|(owner, ids)| send(local, *owner, ids, Vec::new()))).await;
         sleep(SEND_INTERVAL).await;
     }
 }
 
-fn take_by_owner(local: &Local) -> BTreeMap<ReplicaId, Vec<CredentialId>> {
-    let unsent = std::mem::take(&mut *lock(&local.readers.unsent));
-    let state = local.views.state();
+async fn announce_turned_away(local: &Local) {
+    loop {
+        let credentials = local.readers.turned_away.take().await;
+        let encoded = encode(&credentials);
+        local.readers.turned_away.deliver(Arc::new(credentials));
 
+        let mut others = Vec::from_iter(local.views.state().replicas.keys().copied());
+        others.retain(|replica| *replica != local.me.replica);
+        let others = others.into_iter();
+        join_all(others.map(|replica| send(local, replica, &[], encoded.clone()))).await;
+        sleep(SEND_INTERVAL).await;
+    }
+}
+
+fn by_owner(local: &Local, ids: BTreeSet<CredentialId>) -> BTreeMap<ReplicaId, Vec<CredentialId>> {
+    let state = local.views.state();
     let mut by_owner: BTreeMap<_, Vec<_>> = BTreeMap::new();
-    for id in unsent {
+    for id in ids {
         let credential = state.credentials.get(&id);
         if let Some(owner) = credential.and_then(|credential| owner_of(&state, credential.shard)) {
             by_owner.entry(owner).or_default().push(id);
@@ -102,21 +135,19 @@ fn take_by_owner(local: &Local) -> BTreeMap<ReplicaId, Vec<CredentialId>> {
     by_owner
 }
 
-async fn send(local: &Local, owner: ReplicaId, credentials: Vec<CredentialId>) {
-    if owner == local.me.replica {
-        return local.readers.deliver(credentials);
-    }
-    let Ok(mut client) = local.client(owner) else {
+async fn send(local: &Local, replica: ReplicaId, waiting: &[CredentialId], turned_away: Vec<u8>) {
+    let Ok(mut client) = local.client(replica) else {
         return;
     };
 
     let request = wire::AnnounceReadersRequest {
-        envelope: local.peer_status.envelope(owner),
-        credentials: encode(&credentials).into(),
+        envelope: local.peer_status.envelope(replica),
+        credentials: encode(&waiting).into(),
+        turned_away: turned_away.into(),
     };
     // Replicas before release 0.1.10 do not know this call.
     let sent = timeout(SEND_TIMEOUT, client.announce_readers(request)).await;
     if !matches!(sent, Ok(Ok(_))) {
-        tracing::debug!(%owner, "cannot announce waiting readers");
+        tracing::debug!(%replica, "cannot announce readers");
     }
 }

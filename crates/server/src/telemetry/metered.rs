@@ -80,6 +80,10 @@ impl<T: Minter> Minter for Metered<T> {
         self.port.admit(mint)
     }
 
+    fn place_for_reader(&self, mint: DueMint<'_>) -> Option<Admission> {
+        self.port.place_for_reader(mint)
+    }
+
     fn outage(&self, mint: DueMint<'_>) -> BoxFuture<'static, Outage> {
         self.port.outage(mint)
     }

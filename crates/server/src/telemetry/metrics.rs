@@ -97,6 +97,8 @@ evermint_metrics::metrics! {
         panics: IntCounter = "evermint_panics_total";
         /// 1 if this replica pauses requests to the issuer, because it does not answer.
         breaker_open: IntGaugeVec = "evermint_issuer_breaker_open", "issuer";
+        /// 1 if this replica holds back mints, because the issuer's failures cost single-use grants.
+        losing_grants: IntGaugeVec = "evermint_issuer_losing_grants", "issuer";
     }
 }
 
@@ -154,7 +156,12 @@ impl Observed {
 
         let mut breakers = self.minter.breakers();
         breakers.sort_by(|(a, a_open), (b, b_open)| b_open.cmp(a_open).then(a.cmp(b)));
+        let losing = self.minter.losing_grants();
         for (issuer, is_open) in breakers.iter().take(ISSUERS_MAX) {
+            snapshot
+                .losing_grants
+                .with_label_values(&[issuer])
+                .set(losing.contains(issuer).into());
             snapshot
                 .breaker_open
                 .with_label_values(&[issuer])

@@ -3,7 +3,7 @@
 //! Tests can [delay](FakeCluster::hold) its entries, cut its contact to the leader, and lose
 //! responses. Its clock follows tokio's, which a test may pause.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -47,6 +47,7 @@ struct Cluster {
     inner: Mutex<Inner>,
     changes: broadcast::Sender<StateUpdate>,
     readers: broadcast::Sender<Vec<CredentialId>>,
+    turned_away: broadcast::Sender<Arc<BTreeSet<CredentialId>>>,
     applied: watch::Sender<Position>,
     /// The number of calls that wait for entries to be applied or to reach other replicas.
     waiting: watch::Sender<usize>,
@@ -154,6 +155,7 @@ impl FakeCluster {
             }),
             changes: broadcast::Sender::new(CHANGES_MAX),
             readers: broadcast::Sender::new(CHANGES_MAX),
+            turned_away: broadcast::Sender::new(CHANGES_MAX),
             applied: watch::Sender::new(Position(0)),
             waiting: watch::Sender::new(0),
             clock,
@@ -427,6 +429,17 @@ impl StateView for FakeCluster {
     fn announce_reader(&self, credential: &CredentialId) {
         // Nobody may be listening.
         let _ = self.0.readers.send(vec![credential.clone()]);
+    }
+
+    fn turn_away_readers(&self, credential: &CredentialId) {
+        let credentials = BTreeSet::from([credential.clone()]);
+        drop(self.0.turned_away.send(Arc::new(credentials)));
+    }
+
+    fn turned_away(&self) -> BoxStream<'static, Arc<BTreeSet<CredentialId>>> {
+        BroadcastStream::new(self.0.turned_away.subscribe())
+            .map(Result::unwrap_or_default)
+            .boxed()
     }
 
     fn announced_readers(&self) -> BoxStream<'static, Vec<CredentialId>> {

@@ -202,6 +202,7 @@ impl Minter for FakeMinter {
             Outage {
                 cause: "the circuit breaker is open".to_owned(),
                 is_of_one_app: false,
+                is_lasting: true,
             }
         })
     }

@@ -170,7 +170,7 @@ impl Credential {
 
     /// Whether it is a connection whose next mint only replaces its token: it settles no login, no
     /// change and no lost mint.
-    pub(crate) fn is_routine_refresh(&self) -> bool {
+    pub fn is_routine_refresh(&self) -> bool {
         self.refresh.as_ref().is_some_and(|refresh| {
             refresh.connector().is_some()
                 && !self.is_user_key()

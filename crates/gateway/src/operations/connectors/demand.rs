@@ -12,19 +12,22 @@ use std::time::Duration;
 
 use evermint_core::command::{Command, DropExpiredTokens, MintOnDemand};
 use evermint_core::connector::BATCH_MAX;
-use evermint_core::credential::{Credential, Phase};
+use evermint_core::credential::{Credential, Phase, Refresh};
 use evermint_core::id::{CredentialId, Position, SandboxId, ShardId};
+use evermint_core::priority::READER_WAIT;
 use evermint_core::provider::Sandbox;
 use evermint_core::state::State;
 use evermint_core::time::UnixMs;
 use evermint_core::version::Feature;
 use evermint_core::{bundle, derived};
+use futures::StreamExt as _;
 use tokio::time::Instant;
 
 use crate::operations::Operations;
 
-/// Maximum time for which a reader waits for a mint.
-const MINT_WAIT: Duration = Duration::from_secs(10);
+/// How long a reader waits for the retry of a mint that its issuer has failed. That is enough if the
+/// issuer has recovered.
+const RETRY_WAIT: Duration = Duration::from_secs(2);
 
 /// A reader waits this long after the replica began to stop, which leaves time to answer before
 /// connections are closed.
@@ -203,11 +206,19 @@ impl Operations {
     }
 
     /// Waits until a credential has a newer token than in `old`, the version that the reader has
-    /// found, and requests its mint meanwhile. Gives up after [`MINT_WAIT`], without a leader, or
-    /// when the next attempt is not [worth waiting for](is_worth_waiting).
+    /// found, and requests its mint meanwhile. Gives up after [`READER_WAIT`], without a leader, when
+    /// the owner turns the reader away, or when the next attempt is not [worth waiting for](is_worth_waiting).
     pub(crate) async fn await_token(self: &Arc<Self>, old: &Credential) {
         let view = &self.replica.view;
-        let until = Instant::now() + MINT_WAIT;
+        let has_failed = |r: &Refresh| r.failures() > 0 && r.refused_since().is_none();
+        let until = if old.refresh.iter().any(has_failed) {
+            Instant::now() + RETRY_WAIT
+        } else {
+            Instant::now() + READER_WAIT
+        };
+        let mut turned_away = view
+            .turned_away()
+            .filter(|ids| std::future::ready(ids.contains(&old.id)));
         let mut stopped = std::pin::pin!(async {
             self.shutdown.cancelled().await;
             tokio::time::sleep(STOP_WAIT).await;
@@ -241,6 +252,7 @@ impl Operations {
             };
             tokio::select! {
                 _ = tokio::time::timeout(wait, changed) => {}
+                _ = turned_away.next() => return,
                 () = &mut stopped => return,
             }
         }
@@ -284,15 +296,14 @@ fn bundle_wait(connection: &Credential, now: UnixMs) -> Duration {
         (None, Some(refresh)) if !connection.is_keep_alive() => refresh.due_at().min(now),
         (None, _) => now,
     };
-    (began + MINT_WAIT).since(now)
+    (began + READER_WAIT).since(now)
 }
 
 /// Whether a reader that has found `old` without a token keeps waiting, now that the credential is
 /// `current`.
 ///
-/// A reader waits for a first attempt, but not for the retries during an outage. It also waits for
-/// one retry of refused material, because an app that is told to send its user to a login will not
-/// ask again.
+/// A reader waits for a first attempt, and for one retry that is due. That matters most for refused
+/// material, because an app that is told to send its user to a login will not ask again.
 fn is_worth_waiting(state: &State, old: &Credential, current: &Credential, now: UnixMs) -> bool {
     let Some((before, refresh)) = old.refresh.as_ref().zip(current.refresh.as_ref()) else {
         return false;
@@ -306,7 +317,5 @@ fn is_worth_waiting(state: &State, old: &Credential, current: &Credential, now: 
     }
 
     let is_retry_imminent = refresh.due_at() <= now || current.is_wanted_at(state, now);
-    refresh.refused_since().is_some()
-        && refresh.failures() == before.failures()
-        && is_retry_imminent
+    refresh.failures() == before.failures() && is_retry_imminent
 }

@@ -374,6 +374,27 @@ async fn a_read_retries_a_refused_reusable_grant_and_waits_for_the_result() {
 }
 
 #[tokio::test]
+async fn a_read_ends_when_the_owner_turns_its_reader_away() {
+    let mut w = World::start().await;
+    w.issuer = Issuer::of_logins(&w.harness);
+    done(w.import(&["ann"]).await);
+    let cluster = &w.harness.cluster;
+    let ann = || Arc::clone(cluster.state().connection_credentials().next().unwrap());
+    let mut changes = cluster.changes();
+    let owner = async {
+        while ann().is_idle(cluster.now()) {
+            changes.next().await;
+        }
+        cluster.turn_away_readers(&ann().id);
+
+        // A reader who is still there would get this token.
+        tokio::time::sleep(Duration::from_secs(3)).await;
+        cluster.mint(&ann().id, "live-late", HOUR);
+    };
+    refused(tokio::join!(w.read("ann"), owner).0, 503, "no-live-token");
+}
+
+#[tokio::test]
 async fn a_replica_that_stops_answers_the_reads_that_wait_for_a_mint() {
     let mut w = World::start().await;
     w.issuer = Issuer::of_logins(&w.harness);

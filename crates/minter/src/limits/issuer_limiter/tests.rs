@@ -7,6 +7,7 @@ use futures::future::join_all;
 
 use super::*;
 
+mod lost_responses;
 mod overload;
 
 fn limiters(change: impl FnOnce(&mut Config)) -> IssuerLimiters {
@@ -18,9 +19,11 @@ fn limiters(change: impl FnOnce(&mut Config)) -> IssuerLimiters {
 fn requester(workspace: &str, app: u64) -> Requester {
     Requester {
         workspace: workspace.parse().unwrap(),
+        endpoint: 0,
         app,
         is_suspect: false,
         risks_grant: false,
+        may_have_spent_grant: false,
     }
 }
 

@@ -6,6 +6,7 @@
 //! `answer_vote` keep a replica that has lost data out of quorums. `proto/replica/v1/replica.proto`
 //! documents each call.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use evermint_core::encoding::decode;
@@ -307,9 +308,14 @@ impl Replica for ServerState {
     ) -> Result<Response<wire::Empty>, Status> {
         let (_, extensions, request) = request.into_parts();
         let local = self.authorize(&extensions, request.envelope.as_ref(), MessageKind::Call)?;
-        let credentials = decode(&request.credentials)
-            .map_err(|_| unreadable(UnreadableBytes::Damaged("a list of credentials")))?;
-        local.readers.deliver(credentials);
+        let damaged = |_| unreadable(UnreadableBytes::Damaged("a list of credentials"));
+        if request.turned_away.is_empty() {
+            let waiting = decode(&request.credentials).map_err(damaged)?;
+            local.readers.waiting.deliver(waiting);
+        } else {
+            let turned_away = decode(&request.turned_away).map_err(damaged)?;
+            local.readers.turned_away.deliver(Arc::new(turned_away));
+        }
         Ok(Response::new(wire::Empty {}))
     }
 

@@ -1,6 +1,6 @@
 //! The order of mints while more are due than the issuer admits, and the requests of an outage.
 
-use evermint_core::priority::READER_TIMEOUT;
+use evermint_core::priority::{READER_TIMEOUT, READER_WAIT};
 use tokio::task::JoinSet;
 
 use super::*;
@@ -19,7 +19,10 @@ fn queue_mints(limiter: &Arc<IssuerLimiter>, count: u64, priority: Priority) -> 
     mints
 }
 
-async fn time_until_admitted(limiter: &Arc<IssuerLimiter>, priority: Priority) -> Duration {
+pub(super) async fn time_until_admitted(
+    limiter: &Arc<IssuerLimiter>,
+    priority: Priority,
+) -> Duration {
     let began = Instant::now();
     let latest = urgency(priority, u64::MAX);
     Arc::clone(limiter)
@@ -134,88 +137,8 @@ async fn rate_limits_are_no_outage_and_hold_back_no_other_app() {
     assert!(!is_paused(20));
 }
 
-fn single_use(app: u64) -> Requester {
-    Requester {
-        risks_grant: true,
-        ..requester("a", app)
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn an_issuer_that_loses_every_new_token_costs_the_mints_in_flight_and_one_grant_per_probe() {
-    // One probe every 30 seconds, or every 5 while readers wait.
-    for (priority, probes) in [(Priority::Background, 25), (Priority::Awaited, 122)] {
-        for (apps, has_revoked) in [(1, false), (1, true), (2_000, false), (2_000, true)] {
-            let limiter = limiters(|_| ()).for_issuer("issuer");
-            let lost = Arc::new(AtomicUsize::new(0));
-            let mut mints = JoinSet::new();
-            for n in 0..2_000 {
-                let (limiter, lost) = (Arc::clone(&limiter), Arc::clone(&lost));
-                mints.spawn(async move {
-                    let mut user = single_use(n % apps);
-                    if n % 2 == 0 || !has_revoked {
-                        let permit = Arc::clone(&limiter).admit(user.clone(), urgency(priority, n));
-                        let permit = permit.await;
-                        lost.fetch_add(1, Ordering::SeqCst);
-                        sleep(LATENCY).await;
-                        permit.failed();
-                        user.is_suspect = true;
-                    }
-                    limiter.admit(user, urgency(priority, n)).await.refused();
-                });
-            }
-
-            sleep(Duration::from_secs(600)).await;
-            let lost = lost.load(Ordering::SeqCst);
-            assert!(
-                lost <= 16 + 5 + probes,
-                "{priority:?}, {apps} apps, {has_revoked}: {lost}"
-            );
-        }
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn an_issuer_that_loses_one_response_in_a_hundred_keeps_its_rate() {
-    let limiter = limiters(|c| c.requests_per_minute = 6_000).for_issuer("issuer");
-    let began = Instant::now();
-    for n in 0..2_000 {
-        let permit = Arc::clone(&limiter).admit(single_use(0), scheduled(n));
-        match n % 100 {
-            0 => permit.await.failed(),
-            1..50 => permit.await.refused(),
-            _ => permit.await.succeeded(),
-        }
-    }
-    assert!(began.elapsed() <= Duration::from_secs(20));
-}
-
-#[tokio::test(start_paused = true)]
-async fn revoked_grants_keep_no_reader_waiting_after_an_outage() {
-    let limiter = limiters(|_| ()).for_issuer("issuer");
-    for _ in 0..5 {
-        let permit = Arc::clone(&limiter).admit(single_use(0), scheduled(0));
-        permit.await.failed();
-    }
-    let mut revoked = JoinSet::new();
-    for n in 0..2_000 {
-        let permit = Arc::clone(&limiter).admit(single_use(0), urgency(Priority::Background, n));
-        revoked.spawn(async {
-            let permit = permit.await;
-            sleep(LATENCY).await;
-            permit.refused();
-        });
-    }
-    sleep(Duration::from_secs(10)).await;
-
-    let wait = time_until_admitted(&limiter, Priority::Awaited).await;
-    assert!(wait < Duration::from_secs(4), "{wait:?}");
-}
-
 #[tokio::test(start_paused = true)]
 async fn an_overload_costs_only_the_excess_of_first_reads_and_no_token_in_use() {
-    const READER_WAIT: Duration = Duration::from_secs(10);
-
     // The issuer allows ten mints per second, and services need one of them.
     for reads_per_second in [12, 20, 100] {
         let limiter = limiters(|c| c.requests_per_minute = 600).for_issuer("issuer");
@@ -269,4 +192,103 @@ async fn a_reader_who_keeps_asking_gets_a_turn_during_an_overload() {
 
     let longest = mints.join_all().await.into_iter().max().unwrap();
     assert!(longest < Duration::from_secs(17), "{longest:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_burst_is_served_as_far_as_readers_wait_and_takes_no_place_of_another_workspace() {
+    let limiter = limiters(|c| c.requests_per_minute = 600).for_issuer("issuer");
+    let places =
+        Vec::from_iter((0..150).map_while(|_| limiter.place_for_reader(&requester("a", 0))));
+
+    assert_eq!(places.len(), 100);
+    assert!(limiter.place_for_reader(&requester("b", 0)).is_some());
+}
+
+#[tokio::test(start_paused = true)]
+async fn in_a_long_overload_each_reader_is_either_served_or_turned_away_at_once() {
+    for reads_per_second in [13, 20, 100] {
+        let limiter = limiters(|c| c.requests_per_minute = 600).for_issuer("issuer");
+        let began = Instant::now();
+        let mut waits = JoinSet::new();
+        for n in 0..160 * reads_per_second {
+            sleep_until(began + Duration::from_secs(1) * n / reads_per_second).await;
+            let Some(place) = limiter.place_for_reader(&requester("a", 0)) else {
+                continue;
+            };
+            let (asked_at, now) = (Instant::now(), millis(began.elapsed()));
+            let permit =
+                Arc::clone(&limiter).admit(requester("a", 0), urgency(Priority::Awaited, now));
+            waits.spawn(async move {
+                let permit = tokio::time::timeout(READER_WAIT + READER_TIMEOUT, permit).await;
+                permit.map(IssuerPermit::succeeded).ok();
+                drop(place);
+                (n >= 60 * reads_per_second).then(|| asked_at.elapsed())
+            });
+        }
+
+        let waits = Vec::from_iter(waits.join_all().await.into_iter().flatten());
+        assert!(waits.len() >= 990, "{reads_per_second}: {}", waits.len());
+        assert!(waits.iter().all(|wait| *wait < READER_WAIT / 2));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_outage_is_lasting_after_ten_seconds_unless_a_probe_may_end_it_now() {
+    let limiter = limiters(|_| ()).for_issuer("issuer");
+    let is_lasting = async || {
+        Arc::clone(&limiter)
+            .outage(requester("a", 0))
+            .await
+            .is_lasting
+    };
+    let probe = || Arc::clone(&limiter).admit(requester("a", 0), scheduled(0));
+
+    // The probes follow after 2, 4 and 8 seconds.
+    for _ in 0..7 {
+        probe().await.failed();
+    }
+    assert!(!is_lasting().await);
+    probe().await.failed();
+    assert!(is_lasting().await);
+
+    sleep(Duration::from_secs(16)).await;
+    assert!(!is_lasting().await);
+    let _hanging = probe().await;
+    assert!(!is_lasting().await);
+    sleep(Duration::from_secs(2)).await;
+    assert!(is_lasting().await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_credential_that_has_failed_in_an_outage_waits_while_others_probe() {
+    let limiter = limiters(|_| ()).for_issuer("issuer");
+    let is_down = Arc::new(std::sync::atomic::AtomicBool::new(true));
+    let mut others = JoinSet::new();
+    for n in 0..100 {
+        let permit = Arc::clone(&limiter).admit(requester("a", 0), scheduled(n));
+        let is_down = Arc::clone(&is_down);
+        others.spawn(async move {
+            let permit = permit.await;
+            if is_down.load(Ordering::SeqCst) {
+                permit.failed();
+            } else {
+                permit.succeeded();
+            }
+        });
+    }
+    sleep(Duration::from_secs(1)).await;
+
+    let suspect = requester("a", 0);
+    let mut waiting = std::pin::pin!(limiter.leave_probes_to_others(&suspect));
+    assert!(
+        tokio::time::timeout(Duration::from_secs(120), waiting.as_mut())
+            .await
+            .is_err()
+    );
+    is_down.store(false, Ordering::SeqCst);
+    assert!(
+        tokio::time::timeout(Duration::from_secs(31), waiting)
+            .await
+            .is_ok()
+    );
 }
