@@ -23,7 +23,7 @@ use crate::proxy::destination::Inner;
 use crate::proxy::hints::BlockedBy;
 use crate::server::{AgentServer, ConnectionKind, bind};
 use crate::state::{AgentState, Common};
-use crate::telemetry::findings::Finding;
+use crate::telemetry::findings::{Finding, TokenlessCall};
 use crate::telemetry::names;
 use crate::telemetry::recorder::Recording;
 use crate::upstream::first_token;
@@ -181,9 +181,7 @@ impl Agent {
         let has_tokens =
             snapshot.credentials().next().is_some() || snapshot.routes().next().is_some();
         let recorder = self.state.recorder.as_ref();
-        recorder.map_or_else(Vec::new, |recorder| {
-            recorder.findings.lines(has_tokens, self.is_isolated())
-        })
+        recorder.map_or_else(Vec::new, |recorder| recorder.findings.lines(has_tokens))
     }
 
     /// The causes of its program's failure that the agent can neither see nor rule out.
@@ -202,11 +200,9 @@ impl Agent {
         program.is_some_and(|program| program.is_isolated)
     }
 
-    /// The hosts that the program has called without a token, each with its port unless that is 80
-    /// or 443.
-    pub fn hosts_without_token(&self) -> Vec<String> {
-        let recorder = self.state.recorder.as_ref();
-        recorder.map_or_else(Vec::new, |recorder| recorder.findings.hosts_without_token())
+    /// The program's last call, if it had no token and is not known to have succeeded.
+    pub fn last_tokenless_call(&self) -> Option<TokenlessCall> {
+        self.state.recorder.as_ref()?.findings.last_tokenless_call()
     }
 
     /// Whether a credential of the sandbox may be sent to this host and port.

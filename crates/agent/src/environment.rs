@@ -13,10 +13,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
+use evermint_client::Snapshot;
 use evermint_environment::files::{BUNDLE, CERTIFICATES, PublicFiles};
 use evermint_environment::{
-    GOOGLE_METADATA, LocalAgent, Surroundings, git_hosts, process_variables, rival_variables,
-    vertex, write_program_files,
+    GOOGLE_METADATA, LocalAgent, Surroundings, git_hosts, own_secrets, process_variables,
+    rival_variables, vertex, write_program_files,
 };
 
 use crate::access::overlap;
@@ -111,12 +112,14 @@ impl Agent {
         };
 
         let path = inherited.get("PATH").cloned();
+        let passed = inherited.clone();
         let (mut variables, settings) = agent.environment(&snapshot, inherited, files)?;
         if settings.has_only_agents_azure_identity
             && let Some(path) = path
         {
             azure_cli::install(&snapshot, files, &path, &mut variables)?;
         }
+        self.report_own_secrets(&snapshot, &passed, &variables);
         overlap::warn(&snapshot);
         if let Some(metadata) = self.server.local.serves(Cloud::Azure) {
             warn_of_further_live_tokens(&self.state, metadata);
@@ -130,6 +133,33 @@ impl Agent {
         self.state.program.get_or_init(|| settings);
         self.metadata_environment(&mut variables, files)?;
         Ok(variables)
+    }
+
+    /// Warns of the providers' secrets among the variables that are `passed` to a command. One that
+    /// it does not get may explain a failure.
+    fn report_own_secrets(
+        &self,
+        snapshot: &Snapshot,
+        passed: &BTreeMap<String, String>,
+        set: &BTreeMap<String, String>,
+    ) {
+        let mut users = process_variables();
+        users.extend(passed.clone());
+        let removed = self.served_by_metadata();
+        users.retain(|name, _| !removed.contains(name));
+
+        for secret in own_secrets(snapshot, &users, set) {
+            if passed.contains_key(&secret.variable) {
+                tracing::warn!(
+                    "the program inherits your {}, which holds a real secret for provider {}; {}",
+                    secret.variable,
+                    secret.provider,
+                    secret.remedy()
+                );
+            } else if let Some(recorder) = &self.state.recorder {
+                recorder.findings.withheld_secret.get_or_init(|| secret);
+            }
+        }
     }
 
     /// The names of the credential variables, such as `AWS_ACCESS_KEY_ID`, of each provider that a

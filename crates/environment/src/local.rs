@@ -18,7 +18,9 @@ use crate::routes::DUMMY_KEY;
 use crate::switches::GoogleDefaults;
 use crate::tool_hosts::{self, NamedServer};
 use crate::variables::{Variables, placeholders};
-use crate::{azure, git, google, models, rivals, runtimes, shadowed, switches, vertex, watsonx};
+use crate::{
+    azure, gateway_urls, git, google, models, rivals, runtimes, shadowed, switches, vertex, watsonx,
+};
 
 /// An agent as such a program sees it.
 pub struct LocalAgent<'a> {
@@ -85,6 +87,7 @@ impl LocalAgent<'_> {
         let named_servers = tool_hosts::configure(&mut variables, snapshot, Some(&env_file));
         runtimes::use_proxy(&mut variables, &agent);
         runtimes::configure(&mut variables, files, self.address)?;
+        gateway_urls::configure(&mut variables, snapshot, &agent);
         models::configure(
             &mut variables,
             snapshot,

@@ -79,6 +79,7 @@ inference:
 annotations:
   documentation: https://cloud.ibm.com/docs/account?topic=account-iamtoken_from_apikey
   access_token_lifetime: 1 h
+  secret_variables: WATSONX_AI_APIKEY WATSONX_AI_BEARER_TOKEN
   tested: simulation
   verified: vendor
   sources: |-

@@ -45,7 +45,8 @@ pub(super) fn applies(state: &AgentState, endpoint: &ProxyTarget) -> bool {
     !is_open && snapshot.binds(&endpoint.host, endpoint.port)
 }
 
-/// Removes each credential that is not a placeholder, and warns once per host.
+/// Removes each credential that is not a placeholder, and warns once per host. Returns whether there
+/// was one.
 ///
 /// # Errors
 /// If the API takes its token in the path, from which it cannot be removed.
@@ -55,7 +56,7 @@ pub(super) fn remove_foreign_credentials(
     resolver: &Resolver<'_>,
     endpoint: &ProxyTarget,
     head: &mut Request<()>,
-) -> Result<(), ErrorResponse> {
+) -> Result<bool, ErrorResponse> {
     let places = token_places(snapshot, endpoint);
     let takes_token_in_path = places
         .iter()
@@ -73,14 +74,19 @@ pub(super) fn remove_foreign_credentials(
     let in_headers = remove_from_headers(resolver, &places, keeps_bearer, head.headers_mut());
     let in_query = remove_from_query(resolver, &places, endpoint, is_read, head.uri_mut())?;
     if in_headers || in_query {
-        let text = format!(
-            "removed a credential that is not the sandbox's from a request to {endpoint}; if the program \
-             needs it, add --allow-host {}",
-            endpoint.host
-        );
+        let text = removal(endpoint);
         state.hints.warn_once(&text, &text);
     }
-    Ok(())
+    Ok(in_headers || in_query)
+}
+
+/// Describes what [`remove_foreign_credentials`] has done.
+pub(super) fn removal(endpoint: &ProxyTarget) -> String {
+    format!(
+        "removed a credential that is not the sandbox's from a request to {endpoint}; if the program \
+         needs it, add --allow-host {}",
+        endpoint.host
+    )
 }
 
 /// Whether a request has a credential that [`remove_foreign_credentials`] would warn about.

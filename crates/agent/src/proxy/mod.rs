@@ -23,6 +23,7 @@ mod default_credentials;
 pub(crate) mod destination;
 mod dummy_key;
 mod errors;
+pub(crate) mod gateway_url;
 mod github;
 pub(crate) mod github_owners;
 mod gunzip;
@@ -70,7 +71,7 @@ use crate::router::inference;
 use crate::server::{AgentServer, ConnectionKind};
 use crate::state::AgentState;
 use crate::telemetry::call_record::CallRecord;
-use crate::telemetry::findings::{FindingKind, Reach};
+use crate::telemetry::findings::FindingKind;
 use crate::telemetry::names;
 use crate::upstream::body::Body;
 use crate::upstream::exchange::{Attempt, Exchange, is_grpc};
@@ -280,7 +281,7 @@ fn intercept(
     kind: fn(ProxyTarget, Scheme) -> ConnectionKind,
 ) -> Response<Body> {
     if let Some(recorder) = &state.recorder {
-        recorder.findings.reach(Reach::Handshake);
+        recorder.findings.note_tunnel(&endpoint.host);
     }
 
     let inside = server.in_tunnel_of(state);
@@ -322,9 +323,8 @@ pub(crate) async fn absolute(
         tracing::warn!("{HTTPS_WITHOUT_CONNECT}");
         let error = bad_request(HTTPS_WITHOUT_CONNECT);
         if let Some(recorder) = &state.recorder {
-            recorder
-                .findings
-                .add(FindingKind::Agent, error.message.clone().into());
+            let (host, text) = (uri.host().unwrap_or_default(), error.message.clone());
+            recorder.findings.add(FindingKind::Agent, host, text.into());
         }
         return refuse(&error);
     }
@@ -342,7 +342,7 @@ pub(crate) async fn absolute(
     };
 
     if endpoint.is_inference() {
-        return inference::serve(state, request).await;
+        return gateway_url::serve_or_route(state, request).await;
     }
     if is_bound(state, &endpoint) {
         return forward(state, &endpoint, Scheme::HTTP, None, request).await;
@@ -528,6 +528,9 @@ async fn exchange(
     let wanted = wanted_body(state, endpoint, head);
     let reading = OriginalRequest::read(state, endpoint, outgoing, body, wanted);
     let original = exchange.in_time(reading).await??;
+    if original.has_lost_credential {
+        exchange.record().suspect(confinement::removal(endpoint));
+    }
     if wanted == WantedBody::Key
         && let ProgramBody::Whole(form) = body
         && let Some(response) = key_exchange::respond(state, form, exchange.record())

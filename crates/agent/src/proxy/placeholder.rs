@@ -44,6 +44,8 @@ pub(crate) struct OriginalRequest {
     members: Option<JsonObject>,
     /// The MCP messages in the body, if a rule or the record of the call needs them.
     mcp: Option<Result<Messages, &'static str>>,
+    /// Whether the agent has removed a credential of the program's own.
+    pub(super) has_lost_credential: bool,
 }
 
 /// What the proxy needs from a body, apart from rules and placeholders.
@@ -89,6 +91,7 @@ impl OriginalRequest {
         wanted: WantedBody,
     ) -> Result<Self, ErrorResponse> {
         let is_confined = confinement::applies(state, endpoint);
+        let mut has_lost_credential = false;
         let (signature, rewrite, checks_bodies, checks_mcp) = {
             let snapshot = state.client.snapshot();
             let resolver = snapshot
@@ -97,7 +100,7 @@ impl OriginalRequest {
             key_headers::normalize(&snapshot, &resolver, endpoint, head.headers_mut());
             let signature = Signature::take(&resolver, &mut head)?;
             if is_confined {
-                confinement::remove_foreign_credentials(
+                has_lost_credential = confinement::remove_foreign_credentials(
                     state, &snapshot, &resolver, endpoint, &mut head,
                 )?;
             }
@@ -169,6 +172,7 @@ impl OriginalRequest {
             None => Err("the body is larger than the agent inspects"),
         });
         Ok(Self {
+            has_lost_credential,
             members,
             mcp,
             head,

@@ -69,9 +69,6 @@ impl CallRecord {
     pub(crate) fn begin(recorder: Option<&Arc<Recorder>>, method: &Method) -> Self {
         if let Some(recorder) = recorder {
             recorder.findings.reach(Reach::Call);
-            if method != Method::CONNECT {
-                recorder.findings.reach(Reach::Request);
-            }
         }
 
         Self(recorder.map(|recorder| Running {
@@ -107,7 +104,11 @@ impl CallRecord {
     /// Keeps the cause of the call's failure for the end of the run. `finding` gets the record so far.
     pub(crate) fn find(&mut self, kind: FindingKind, finding: impl FnOnce(&Call) -> Finding) {
         let Some(running) = &mut self.0 else { return };
-        running.recorder.findings.add(kind, finding(&running.call));
+        let call = &running.call;
+        running
+            .recorder
+            .findings
+            .add(kind, &call.host, finding(call));
         running.has_finding = true;
     }
 
@@ -118,6 +119,10 @@ impl CallRecord {
         if let Some(running) = &mut self.0 {
             running.suspected_cause.get_or_insert(text);
         }
+    }
+
+    pub(crate) fn suspected_cause(&self) -> Option<&str> {
+        self.0.as_ref()?.suspected_cause.as_deref()
     }
 
     /// Notes an error of the agent's own. Call it after the host is set.
@@ -216,8 +221,8 @@ impl CallRecord {
         running.log();
 
         let call = &running.call;
-        running.recorder.findings.add_call(call);
-        if call.status >= 400 && !call.provider.is_empty() && !running.has_finding {
+        running.recorder.findings.add_call(call, running.began);
+        if is_failure(call) && !call.provider.is_empty() && !running.has_finding {
             let mut text = format!(
                 "{} had the token of provider {}, and the API responded with status {}",
                 describe(call),
@@ -237,17 +242,24 @@ impl CallRecord {
                 }),
                 ..text.into()
             };
-            let kind = match call.status {
-                408 | 429 | 500.. => FindingKind::TemporaryApi,
-                _ => FindingKind::Api,
-            };
-            running.recorder.findings.add(kind, finding);
+            let findings = &running.recorder.findings;
+            findings.add(FindingKind::Api, &call.host, finding);
         }
         if running.uses_tokens && response.status().is_success() {
             running.scanner = Some(UsageScanner::new(response.headers()));
         }
         running.has_ended = response.body().is_end_stream();
         response.map(|body| RecordedBody { body, running }.boxed_unsync())
+    }
+}
+
+/// Whether a status is an error, and no normal step of a protocol. MCP servers need not support `GET`
+/// and `DELETE`, and clients search for metadata at several well-known paths.
+fn is_failure(call: &Call) -> bool {
+    match call.status {
+        404 => !call.path.contains("/.well-known/"),
+        405 => !matches!(call.method.as_str(), "GET" | "DELETE"),
+        status => status >= 400,
     }
 }
 

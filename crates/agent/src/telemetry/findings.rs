@@ -1,41 +1,36 @@
 //! What the agent has seen that may explain why its program failed. `agent run` prints it at the end.
 //!
-//! Each line states an observation, and has a remedy only if that observation implies it. What the
-//! agent cannot see is in [`Findings::possible_causes`], for `--verbose`.
+//! Each line comes from one event, such as a refused call. An event is forgotten if a later call to
+//! its host succeeds, because the run has gone on past it. What the agent cannot see is in
+//! [`Findings::possible_causes`], for `--verbose`.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU8, Ordering};
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Instant;
 
 use evermint_client::Call;
-use evermint_environment::DECISIONS;
+use evermint_environment::{DECISIONS, OwnSecret};
 
 /// The most lines at the end of a run.
 pub const FINDINGS_MAX: usize = 3;
 
-/// The most hosts that are remembered for one sandbox.
-const HOSTS_MAX: usize = 32;
-
-/// The most hosts in one line.
-const LISTED_MAX: usize = 4;
+/// The most failures, and the most hosts with tunnels, that are remembered for one sandbox.
+const EVENTS_MAX: usize = 32;
 
 /// What the program has done at least once.
 #[derive(Clone, Copy)]
 #[repr(u8)]
 pub(crate) enum Reach {
-    /// It has opened a tunnel that the agent intercepts.
-    Handshake = 1,
-    /// It has sent a request, or opened a tunnel that the agent relays.
-    Call = 2,
+    /// It has sent a request, or opened a tunnel.
+    Call = 1,
     /// A request had a provider's token.
-    Token = 4,
-    /// It has sent a request that the agent could read.
-    Request = 8,
+    Token = 2,
     /// A request had the token of a provider that Azure's default credentials do not reach.
-    UnofferedToken = 16,
+    UnofferedToken = 4,
 }
 
-/// The kinds of failures, the most telling first. Only the newest of each kind is kept.
+/// The kinds of failures, the most telling first. Only the newest of each kind is shown.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum FindingKind {
     /// A rule has refused a call.
@@ -49,9 +44,6 @@ pub(crate) enum FindingKind {
     Agent,
     /// An API has responded with another error.
     Api,
-    /// An API was overloaded or has failed by itself. Programs retry such calls, so it only counts if
-    /// the last call to that host has failed too.
-    TemporaryApi,
 }
 
 /// One line for the user.
@@ -88,24 +80,39 @@ impl From<String> for Finding {
     }
 }
 
-/// What has happened to the calls to one host.
+/// A call without a provider's token that may have ended the run.
+#[derive(Clone, Debug)]
+pub struct TokenlessCall {
+    /// With its port, unless that is 80 or 443.
+    pub host: String,
+    /// Whether it was refused. Otherwise it is a tunnel whose result the agent cannot read.
+    pub is_refused: bool,
+}
+
+struct Failure {
+    kind: FindingKind,
+    host: String,
+    at: Instant,
+    finding: Finding,
+}
+
 #[derive(Default)]
-struct HostCalls {
-    /// The first provider whose token a call had; empty if none had one.
-    provider: String,
-    /// The agent's reason or the host's status, if the last call has failed.
-    failure: Option<String>,
-    /// Whether the agent has refused the last call.
-    is_blocked: bool,
+struct Events {
+    /// The oldest first.
+    failures: Vec<Failure>,
+    /// The hosts of intercepted tunnels, and whether any of those has carried a request.
+    tunnels: BTreeMap<String, bool>,
+    /// The program's last call, unless it had a token or has succeeded.
+    last_call: Option<TokenlessCall>,
 }
 
 #[derive(Default)]
 pub(crate) struct Findings {
     /// The bits of each [`Reach`] so far.
     reached: AtomicU8,
-    failures: Mutex<BTreeMap<FindingKind, Finding>>,
-    /// By host, with its port unless that is 80 or 443.
-    hosts: Mutex<BTreeMap<String, HostCalls>>,
+    events: Mutex<Events>,
+    /// A variable with a provider's secret that the isolated program does not get.
+    pub(crate) withheld_secret: OnceLock<OwnSecret>,
     /// The providers for Azure whose tokens default credentials yield only in an isolated program.
     unoffered_providers: OnceLock<Vec<String>>,
 }
@@ -135,122 +142,117 @@ impl Findings {
         self.reached.load(Ordering::Relaxed) & reach as u8 != 0
     }
 
-    pub(crate) fn add(&self, kind: FindingKind, mut finding: Finding) {
+    pub(crate) fn add(&self, kind: FindingKind, host: &str, mut finding: Finding) {
         // A text may quote an issuer.
         finding.text = finding.text.replace(char::is_control, " ");
-        let mut failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
-        failures.insert(kind, finding);
+        let failures = &mut self.events().failures;
+        failures.retain(|other| other.kind != kind || other.host != host);
+        if failures.len() == EVENTS_MAX {
+            failures.remove(0);
+        }
+        failures.push(Failure {
+            kind,
+            host: host.to_owned(),
+            at: Instant::now(),
+            finding,
+        });
     }
 
-    /// Notes the host and the result of a call.
-    pub(crate) fn add_call(&self, call: &Call) {
-        let mut hosts = self.hosts.lock().unwrap_or_else(PoisonError::into_inner);
-        if hosts.len() < HOSTS_MAX && !call.host.is_empty() && !hosts.contains_key(&call.host) {
-            hosts.insert(call.host.clone(), HostCalls::default());
+    /// Notes a tunnel that the agent intercepts.
+    pub(crate) fn note_tunnel(&self, host: &str) {
+        self.reach(Reach::Call);
+        let mut events = self.events();
+        events.last_call = None;
+        if events.tunnels.len() < EVENTS_MAX {
+            events.tunnels.entry(host.to_owned()).or_default();
         }
-        let Some(seen) = hosts.get_mut(&call.host) else {
-            return;
-        };
-
-        if seen.provider.is_empty() {
-            seen.provider.clone_from(&call.provider);
-        }
-        seen.is_blocked = call.status == 403 && !call.reason.is_empty();
-        seen.failure = match (call.status, call.reason.as_str()) {
-            (..400, "") => None,
-            (status, "") => Some(format!("status {status}")),
-            (_, reason) => Some(reason.to_owned()),
-        };
     }
 
-    /// The hosts that the program has called, but never with a token.
-    pub(crate) fn hosts_without_token(&self) -> Vec<String> {
-        let hosts = self.hosts.lock().unwrap_or_else(PoisonError::into_inner);
-        let tokenless = hosts.iter().filter(|(_, seen)| seen.provider.is_empty());
-        tokenless.map(|(host, _)| host.clone()).collect()
+    /// Notes a request in such a tunnel.
+    pub(crate) fn note_request(&self, host: &str) {
+        if let Some(has_request) = self.events().tunnels.get_mut(host) {
+            *has_request = true;
+        }
+    }
+
+    /// Notes the result of a call that started at `began`.
+    pub(crate) fn add_call(&self, call: &Call, began: Instant) {
+        let mut events = self.events();
+        let is_unread = call.method == "CONNECT" && call.status < 400;
+        if call.status < 400 && !is_unread {
+            let is_overcome = |failure: &Failure| failure.host == call.host && failure.at < began;
+            events.failures.retain(|failure| !is_overcome(failure));
+        }
+
+        let is_refused = matches!(call.status, 401 | 403);
+        let may_lack_token = call.provider.is_empty() && (is_refused || is_unread);
+        events.last_call = may_lack_token.then(|| TokenlessCall {
+            host: call.host.clone(),
+            is_refused,
+        });
+    }
+
+    pub(crate) fn last_tokenless_call(&self) -> Option<TokenlessCall> {
+        self.events().last_call.clone()
     }
 
     /// The lines for a program that has failed. `has_tokens` says whether it could have used any.
-    pub(crate) fn lines(&self, has_tokens: bool, is_isolated: bool) -> Vec<Finding> {
-        let failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut lines: Vec<Finding> = failures
-            .iter()
-            .filter(|(kind, finding)| self.counts(**kind, finding))
-            .map(|(_, finding)| finding.clone())
-            .collect();
-
+    pub(crate) fn lines(&self, has_tokens: bool) -> Vec<Finding> {
+        let mut lines = Vec::from_iter(self.newest_failures().into_values());
         if lines.is_empty() && has_tokens {
-            lines.extend(self.progress(is_isolated).map(Finding::from));
+            lines.extend(self.silence().map(Finding::from));
         }
         lines.truncate(FINDINGS_MAX);
         lines
     }
 
-    /// False for a failure that the program has got past.
-    fn counts(&self, kind: FindingKind, finding: &Finding) -> bool {
-        match (kind, &finding.api_failure) {
-            (FindingKind::GitChallenge, _) => !self.has_reached(Reach::Token),
-            (FindingKind::TemporaryApi, Some(failure)) => {
-                let hosts = self.hosts.lock().unwrap_or_else(PoisonError::into_inner);
-                let seen = hosts.get(&failure.host);
-                seen.is_none_or(|seen| seen.failure.is_some())
-            }
-            _ => true,
+    fn newest_failures(&self) -> BTreeMap<FindingKind, Finding> {
+        let events = self.events();
+        let failures = events.failures.iter();
+        let counted = failures
+            .filter(|f| f.kind != FindingKind::GitChallenge || !self.has_reached(Reach::Token));
+        counted.map(|f| (f.kind, f.finding.clone())).collect()
+    }
+
+    /// Describes a tunnel without a request, or a run without any call.
+    fn silence(&self) -> Option<String> {
+        let events = self.events();
+        if let Some((host, _)) = events
+            .tunnels
+            .iter()
+            .find(|(_, has_request)| !**has_request)
+        {
+            return Some(format!(
+                "the program connected to {host} but sent no request, so it probably does not trust \
+                 the agent's CA; let it use the certificates in $SSL_CERT_FILE, or import \
+                 $NODE_EXTRA_CA_CERTS into its own store"
+            ));
         }
-    }
-
-    /// How far the program got, if no call has failed at a provider's host.
-    fn progress(&self, is_isolated: bool) -> Option<String> {
-        let text = if self.has_reached(Reach::Handshake) && !self.has_reached(Reach::Request) {
-            "the program connected to the agent but sent no request, so it probably does not trust \
-             the agent's CA; let it use the certificates in $SSL_CERT_FILE"
-        } else if self.has_reached(Reach::Call) {
-            return self.called_hosts();
-        } else if tracing::enabled!(target: DECISIONS, tracing::Level::DEBUG) {
-            "no call reached the agent"
-        } else if is_isolated {
-            "no call reached the agent (-v lists possible causes, and options of --isolate such as --read)"
-        } else {
-            "no call reached the agent (-v lists possible causes)"
-        };
-        Some(text.to_owned())
-    }
-
-    /// Lists the hosts, those with a failure first. `None` if all of them got a token. Blocked hosts
-    /// are left out, because the command line lists them with their remedy.
-    fn called_hosts(&self) -> Option<String> {
-        let hosts = self.hosts.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut called = Vec::from_iter(hosts.iter().filter(|(_, seen)| !seen.is_blocked));
-        if called.iter().all(|(_, seen)| !seen.provider.is_empty()) {
+        if self.has_reached(Reach::Call) {
             return None;
         }
-        called.sort_by_key(|(_, seen)| seen.failure.is_none());
 
-        let mut parts = Vec::new();
-        for (host, seen) in called.iter().take(LISTED_MAX) {
-            let provider = match seen.provider.as_str() {
-                "" => "no provider".to_owned(),
-                name => format!("provider {name}"),
-            };
-            parts.push(match &seen.failure {
-                Some(failure) => format!("{host} ({provider}; {failure})"),
-                None => format!("{host} ({provider})"),
-            });
-        }
-        if called.len() > LISTED_MAX {
-            parts.push("and others (-v shows all)".to_owned());
-        }
+        Some(match self.withheld_secret.get() {
+            Some(secret) => format!(
+                "no call reached the agent, and the program did not get your {}; {}",
+                secret.variable,
+                secret.remedy()
+            ),
+            None if tracing::enabled!(target: DECISIONS, tracing::Level::DEBUG) => {
+                "no call reached the agent".to_owned()
+            }
+            None => "no call reached the agent (-v lists possible causes)".to_owned(),
+        })
+    }
 
-        let text = format!("the program called {}", parts.join(", "));
-        Some(text.replace(char::is_control, " "))
+    fn events(&self) -> MutexGuard<'_, Events> {
+        self.events.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The causes of a failure that the agent can neither see nor rule out.
     pub(crate) fn possible_causes(&self, is_isolated: bool, has_git_token: bool) -> Vec<String> {
-        let failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_unexplained = !failures.iter().any(|(kind, finding)| {
-            *kind != FindingKind::GitChallenge && self.counts(*kind, finding)
-        });
+        let mut kinds = self.newest_failures().into_keys();
+        let is_unexplained = kinds.all(|kind| kind == FindingKind::GitChallenge);
 
         let mut causes = Vec::new();
         if is_unexplained && is_isolated {
@@ -274,7 +276,7 @@ impl Findings {
             } else {
                 "the program ignores HTTPS_PROXY, or does not pass its variables on to a child process"
             });
-            if has_git_token && !is_isolated {
+            if has_git_token {
                 causes.push("git sends the token only to a remote with https://, not with SSH");
             }
         }

@@ -148,7 +148,8 @@ fn rate_limit_remedy(state: &AgentState, token: &RejectedToken) -> Option<String
 /// its own, this lists the sources that git prefers to the agent's credential helper. The request does
 /// not show which one it was. A CI checkout stores the token of its job in `extraheader`.
 pub(super) fn own_git_login(record: &mut CallRecord, headers: &HeaderMap, host: &str) {
-    if !is_from(headers, "git/") || !headers.contains_key(AUTHORIZATION) {
+    let is_sent = headers.contains_key(AUTHORIZATION) && record.suspected_cause().is_none();
+    if !is_from(headers, "git/") || !is_sent {
         return;
     }
 
@@ -207,6 +208,7 @@ pub(super) fn missing_token(
     let mut credentials = snapshot.credentials();
     let bound = credentials.find(|c| c.endpoint(host, port).is_some());
     let remedy = match (eks_token(headers), bound) {
+        _ if let Some(removal) = record.suspected_cause() => format!("the agent {removal}"),
         (Some(url), _) if is_signed_with_placeholder(&url, &snapshot) => {
             "its token for EKS was signed with placeholders; add --metadata aws, which gives the \
              program live credentials"

@@ -316,3 +316,60 @@ async fn a_response_with_the_live_token_is_reported_and_can_be_blocked() {
         );
     }
 }
+
+#[tokio::test]
+async fn a_variable_for_a_gateway_leads_no_key_of_the_programs_own_there() {
+    for variable in [
+        "OPENAI_BASE_URL",
+        "OPENAI_API_BASE",
+        "ANTHROPIC_BASE_URL",
+        "NVIDIA_BASE_URL",
+    ] {
+        let world = start().await;
+        let gateway = format!("https://localhost:{}/v1", world.front.port());
+        world.gateway.serve(v1::Bundle {
+            plain: vec![v1::PlainVariable {
+                provider: "test".to_owned(),
+                key: variable.to_owned(),
+                value: gateway.clone(),
+            }],
+            ..bound(2, "live-secret", &[world.front.port()])
+        });
+        world.running.has(2).await;
+        let call = |client: reqwest::Client, base: &str, key: &str| {
+            let request = client.post(format!("{base}/chat/completions"));
+            request
+                .bearer_auth(key)
+                .header("x-api-key", "own")
+                .body("{}")
+                .send()
+        };
+
+        // A program that the agent has not started has the gateway's own URL.
+        let remote = call(world.client(), &gateway, "sent-as-it-is")
+            .await
+            .unwrap();
+        assert_eq!(remote.headers()["x-evermint-reason"], "foreign-credential");
+
+        let at_agent = &world.running.agent.environment().unwrap()[variable];
+        let direct = reqwest::Client::builder().no_proxy().build().unwrap();
+        for key in [world.placeholder(), "sent-as-it-is".to_owned()] {
+            assert_eq!(
+                call(direct.clone(), at_agent, &key).await.unwrap().status(),
+                200
+            );
+            let seen = world.api.last();
+            assert_eq!(seen.token, "live-secret");
+            assert!(!seen.headers.contains_key("x-api-key"));
+        }
+
+        // A program that names the gateway itself keeps its key.
+        call(world.client(), &gateway, "sent-as-it-is")
+            .await
+            .unwrap();
+        assert_eq!(world.api.last().token, "sent-as-it-is");
+
+        let elsewhere = at_agent.replace("localhost", "127.0.0.1");
+        assert_eq!(call(direct, &elsewhere, "own").await.unwrap().status(), 404);
+    }
+}

@@ -10,7 +10,7 @@ use evermint_agent::{Agent, ApiFailure};
 use evermint_core::profile::{Category, Format, Profile};
 use evermint_core::strategy::Strategy;
 use evermint_core::wildcard::endpoint_host;
-use evermint_environment::DECISIONS;
+use evermint_environment::{DECISIONS, process_variables};
 use evermint_proto::v1;
 use futures::future::join_all;
 use tokio::time::timeout;
@@ -96,11 +96,10 @@ impl<'a> Diagnosis<'a> {
         (unused.host != failure.host).then_some(unused.hint)
     }
 
-    /// The first host that got no token although a provider of the workspace is for it, and the
-    /// names of those providers.
-    pub(super) async fn unattached_providers(&self) -> Option<(String, Vec<String>)> {
-        let hosts = self.agent.hosts_without_token();
-        if hosts.is_empty() {
+    /// The providers of the workspace that are for the `called` host, but not attached.
+    pub(super) async fn unattached_providers(&self, called: &str) -> Option<Vec<String>> {
+        let (host, port) = split_port(called).unwrap_or((called, HTTPS_PORT));
+        if self.agent.has_credential_for(host, port) {
             return None;
         }
         let read = self.client.gateways.read(v1::ListProvidersRequest {
@@ -110,20 +109,12 @@ impl<'a> Diagnosis<'a> {
         });
         let mut providers = timeout(READ_TIMEOUT, read).await.ok()?.ok()?.providers;
         let attached = self.agent.providers();
-        providers.retain(|provider| !attached.contains(&provider.name));
+        providers.retain(|p| !attached.contains(&p.name) && is_for_host(p, host, port));
 
         // Those that work come first.
         providers.sort_by_key(|provider| provider.credentials.iter().all(|c| !c.live));
-
-        hosts.into_iter().find_map(|called| {
-            let (host, port) = split_port(&called).unwrap_or((&called, HTTPS_PORT));
-            if self.agent.has_credential_for(host, port) {
-                return None;
-            }
-            let matching = providers.iter().filter(|p| is_for_host(p, host, port));
-            let names = Vec::from_iter(matching.map(|provider| provider.name.clone()));
-            (!names.is_empty()).then_some((called, names))
-        })
+        let names = Vec::from_iter(providers.into_iter().map(|provider| provider.name));
+        (!names.is_empty()).then_some(names)
     }
 
     /// Names the first of the `requested` providers that lacks the key which its type needs.
@@ -144,21 +135,18 @@ impl<'a> Diagnosis<'a> {
         ))
     }
 
-    /// Names a server that got no token, if the user has chosen it with a variable such as
-    /// `GITLAB_HOST`, and an attached provider has a setting of that name.
-    pub(super) async fn server_of_variable(&self) -> Option<String> {
+    /// Names the variable, such as `GITLAB_HOST`, with which the user has chosen the called `host`, if
+    /// an attached provider has a setting of that name.
+    pub(super) async fn server_of_variable(&self, host: &str) -> Option<String> {
         // Such a setting has no port.
-        let mut hosts = self.agent.hosts_without_token();
-        hosts
-            .retain(|host| !host.contains(':') && !self.agent.has_credential_for(host, HTTPS_PORT));
+        if host.contains(':') || self.agent.has_credential_for(host, HTTPS_PORT) {
+            return None;
+        }
+        let mut variables = process_variables();
+        variables
+            .retain(|_, value| value.trim_start_matches("https://").trim_end_matches('/') == host);
 
-        let variables = std::env::vars_os().filter_map(|(name, value)| {
-            let value = value.to_str()?.trim_start_matches("https://");
-            let host = hosts.iter().find(|h| *h == value.trim_end_matches('/'))?;
-            Some((name.into_string().ok()?, host))
-        });
-
-        for (variable, host) in Vec::from_iter(variables) {
+        for variable in variables.into_keys() {
             for provider in self.agent.providers() {
                 if let Some(setting) = self.host_setting(&provider, &variable).await {
                     let update =

@@ -8,7 +8,9 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use evermint_agent::{Agent, BlockedBy, Callers, Config, Error, FINDINGS_MAX, Signals, run};
+use evermint_agent::{
+    Agent, BlockedBy, Callers, Config, Error, FINDINGS_MAX, Signals, TokenlessCall, run,
+};
 use evermint_core::suggest;
 use evermint_environment::DECISIONS;
 use evermint_process::duration::Time;
@@ -304,7 +306,7 @@ impl AgentRunArgs {
         if lines.len() < FINDINGS_MAX
             && let Some(diagnosis) = self.diagnosis(agent, client)
         {
-            lines.extend(self.why_no_token(&diagnosis, sandbox).await);
+            lines.extend(self.why_no_token(agent, &diagnosis, sandbox).await);
         }
         let causes = agent.possible_causes();
         for cause in &causes {
@@ -321,15 +323,28 @@ impl AgentRunArgs {
     }
 
     /// A fault of the set-up that has left the command in `sandbox` without a token.
-    async fn why_no_token(&self, diagnosis: &Diagnosis<'_>, sandbox: &str) -> Option<String> {
-        if let Some((host, providers)) = diagnosis.unattached_providers().await {
-            let remedy = self.how_to_attach(sandbox, &providers);
-            return Some(format!("{host} got no token; to give it one, {remedy}"));
+    async fn why_no_token(
+        &self,
+        agent: &Agent,
+        diagnosis: &Diagnosis<'_>,
+        sandbox: &str,
+    ) -> Option<String> {
+        if let Some(TokenlessCall { host, is_refused }) = agent.last_tokenless_call() {
+            if let Some(providers) = diagnosis.unattached_providers(&host).await {
+                let remedy = self.how_to_attach(sandbox, &providers);
+                return Some(if is_refused {
+                    format!("{host} got no token; to give it one, {remedy}")
+                } else {
+                    format!(
+                        "the last call went to {host} without a token; if it needs one, {remedy}"
+                    )
+                });
+            }
+            if let Some(line) = diagnosis.server_of_variable(&host).await {
+                return Some(line);
+            }
         }
-        if let Some(line) = diagnosis.missing_key(self.task.providers()).await {
-            return Some(line);
-        }
-        diagnosis.server_of_variable().await
+        diagnosis.missing_key(self.task.providers()).await
     }
 
     /// How the command in `sandbox` gets one of `providers`.

@@ -68,6 +68,7 @@ pub(crate) struct CredentialContent {
     pub(crate) is_login: bool,
     pub(crate) aliases: Vec<String>,
     pub(crate) rival_variables: Vec<String>,
+    pub(crate) secret_variables: Vec<String>,
     /// The cluster time until which the API may refuse the token because it is new.
     pub(crate) known_at: Option<UnixMs>,
     pub(crate) variables: Vec<Variable>,
@@ -237,6 +238,7 @@ impl From<v1::BundleCredential> for CredentialContent {
             is_login: credential.is_login,
             aliases: credential.aliases,
             rival_variables: credential.rival_variables,
+            secret_variables: credential.secret_variables,
             known_at: credential.known_at_ms.map(UnixMs),
             variables: credential.variables.into_iter().map(variable).collect(),
             endpoints: endpoints.filter_map(endpoint).collect(),

@@ -586,6 +586,12 @@ impl<'a> Credential<'a> {
         &self.content.rival_variables
     }
 
+    /// Further variables from which the service's tools read its secrets. A child process may depend
+    /// on them, so warn of them instead of unsetting them.
+    pub fn secret_variables(self) -> &'a [String] {
+        &self.content.secret_variables
+    }
+
     /// Whether the token is so new that the API may not know it yet, and may refuse it for that
     /// reason alone.
     pub fn is_too_young(self) -> bool {

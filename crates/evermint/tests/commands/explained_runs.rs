@@ -154,8 +154,8 @@ async fn a_failed_run_ends_with_what_the_agent_has_seen() {
             "the API responded with status 429",
         ),
         (
-            format!("{CURL} {WITH_KEY} $API/404; {CURL} {WITH_KEY} $API/200; exit 3"),
-            "the API responded with status 404",
+            format!("{CURL} {WITH_KEY} -X POST $API/405"),
+            "the API responded with status 405",
         ),
         (
             format!(r#"{CURL} -H "x-key: $CRM_KEY" $API/200"#),
@@ -182,6 +182,13 @@ async fn a_failed_run_ends_with_what_the_agent_has_seen() {
         format!("{CURL} {WITH_KEY} $API/404; true"),
         format!("{CURL} {WITH_KEY} $API/200; exit 3"),
         format!("{CURL} {WITH_KEY} $API/429; {CURL} {WITH_KEY} $API/200; exit 3"),
+        format!("{CURL} {WITH_KEY} $API/404; {CURL} {WITH_KEY} $API/200; exit 3"),
+        format!("{CURL} $API/401; {CURL} {WITH_KEY} $API/200; exit 3"),
+        format!("{CURL} {WITH_KEY} $API/401; {CURL} {WITH_KEY} $API/200; exit 3"),
+        format!(r#"{CURL} -H "x-key: $CRM_KEY" $API/200; {CURL} {WITH_KEY} $API/200; exit 3"#),
+        format!("{CURL} {WITH_KEY} $API/405"),
+        format!("{CURL} {WITH_KEY} -H 'x-status: 404' $API/.well-known/openid-configuration"),
+        format!("{CURL} --proxytunnel {WITH_KEY} $API/200; exit 3"),
     ] {
         assert_eq!(
             last_lines(&crm.run(&["--provider=crm"], &script)),
@@ -602,18 +609,100 @@ async fn verbose_suggests_isolate_if_a_failed_run_left_a_provider_for_azure_unus
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_failed_run_lists_the_hosts_if_one_of_them_got_no_token() {
+async fn a_stored_provider_is_suggested_only_for_a_last_call_that_may_have_needed_it() {
+    let crm = Crm::start().await;
+    crm.env.run_ok(&["sandbox", "create", "empty"]);
+    let other = crm.host.replace("127.0.0.1", "localhost");
+
+    for (script, expected) in [
+        (format!("{CURL} $API/401"), Some("got no token")),
+        (
+            format!("{CURL} --proxytunnel $API/401"),
+            Some("if it needs one"),
+        ),
+        (format!("{CURL} $API/200; exit 3"), None),
+        (format!("{CURL} $API/404"), None),
+        (
+            format!("{CURL} --proxytunnel $API/200; {CURL} http://{other}/404"),
+            None,
+        ),
+    ] {
+        let ran = crm.run(
+            &["--sandbox=empty", "--allow-local=127.0.0.1,localhost"],
+            &script,
+        );
+        let lines = last_lines(&ran);
+        let suggestion = lines.iter().find(|line| line.contains("attach empty crm"));
+        assert_eq!(
+            suggestion.is_some(),
+            expected.is_some(),
+            "{script}: {lines:?}"
+        );
+        assert!(
+            suggestion
+                .zip(expected)
+                .is_none_or(|(line, part)| line.contains(part))
+        );
+    }
+    crm.env.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_refused_handshake_is_named_although_calls_to_other_hosts_have_worked() {
     let crm = Crm::start().await;
     let other = crm.host.replace("127.0.0.1", "localhost");
-    let script = format!("{CURL} {WITH_KEY} $API/200; {CURL} http://{other}/404");
+    let script = format!(
+        "{CURL} http://{other}/200; {CURL} --cacert /dev/null --capath /nowhere https://{}/200",
+        crm.host
+    );
 
     let ran = crm.run(&["--provider=crm", "--allow-local", &other], &script);
 
-    let expected = format!(
-        "the program called {other} (no provider; status 404), {} (provider crm)",
-        crm.host
+    assert!(
+        matches!(last_lines(&ran)[..], [line] if line.contains("$NODE_EXTRA_CA_CERTS")),
+        "{ran:#?}"
     );
-    assert_eq!(last_lines(&ran), [expected]);
+    crm.env.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_removed_credential_is_named_only_if_the_api_has_then_refused_the_call() {
+    let crm = Crm::start().await;
+    for (status, count) in [(401, 1), (200, 0)] {
+        let script = format!("{CURL} -H 'authorization: Bearer second' $API/{status}; exit 3");
+        let ran = crm.run(
+            &["--provider=crm", "--allow-host=packages.example"],
+            &script,
+        );
+
+        let lines = last_lines(&ran);
+        assert_eq!(lines.len(), count, "{lines:?}");
+        assert!(
+            lines
+                .iter()
+                .all(|line| line.contains("the agent removed a credential"))
+        );
+    }
+    crm.env.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_run_warns_only_of_a_real_secret_that_its_program_inherits() {
+    let crm = Crm::start().await;
+    for (name, value, is_named) in [
+        ("CRM_SDK_KEY", LIVE_KEY, true),
+        ("CRM_SDK_KEY", "another-key", false),
+        ("CRM_KEY", LIVE_KEY, false),
+    ] {
+        let cli = crm.env.cli().with(name, value);
+        let ran = cli.run("agent run --provider=crm -- true").succeeds();
+        assert_eq!(
+            ran.err.contains(&format!("{name}=$CRM_KEY")),
+            is_named,
+            "{ran:#?}"
+        );
+        assert!(!ran.err.contains(value));
+    }
     crm.env.stop().await;
 }
 

@@ -48,6 +48,7 @@ pub(super) fn service_fields(
         .map(ToString::to_string);
     let aliases: Vec<_> = aliases.filter(is_unused).collect();
     let rivals = profile.into_iter().flat_map(secret_variables);
+    let further = profile.and_then(|profile| profile.annotations.get("secret_variables"));
 
     let strategy = credential
         .refresh
@@ -60,6 +61,11 @@ pub(super) fn service_fields(
     v1::BundleCredential {
         rival_variables: rivals
             .filter(|name| is_unused(name) && !aliases.contains(name))
+            .collect(),
+        secret_variables: further
+            .into_iter()
+            .flat_map(|names| names.split_whitespace())
+            .map(str::to_owned)
             .collect(),
         aliases,
         known_at_ms: replicated.map(|value| (value.issued_at + GITHUB_REPLICATION).0),

@@ -71,7 +71,7 @@ pub enum DiscoveryError {
         plain(found)
     )]
     ResourceMismatch { found: String },
-    #[error("it asks for no token, and has no metadata below /.well-known")]
+    #[error("its response names no issuer, and it has no metadata below /.well-known")]
     NotProtected,
     /// Has one error for each issuer that was tried.
     #[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))]
