@@ -14,7 +14,7 @@
 //! | --- | --- |
 //! | `SEEDS`, `FIRST_SEED` | How many sequences to run, and the first one |
 //! | `EVERMINT_BIN` | Another program to check |
-//! | `UPGRADE_FROM` | The commit of a release that runs the sequences. The upgrade from it is checked. |
+//! | `UPGRADE_FROM` | The version of a release that runs the sequences. The upgrade from it is checked. |
 
 #![allow(clippy::unwrap_used, reason = "a test that fails to unwrap has failed")]
 #![allow(
@@ -70,8 +70,8 @@ async fn a_key_reaches_only_its_own_server() {
 
     let mut judged = Judged::default();
     let mut faults = Faults::default();
-    if let Ok(commit) = std::env::var("UPGRADE_FROM") {
-        let mut site = Site::start(evermint_harness::release(&commit)).await;
+    if let Ok(version) = std::env::var("UPGRADE_FROM") {
+        let mut site = Site::start(evermint_harness::release(&version)).await;
         let mut before = Vec::new();
         for seed in &seeds {
             // The release has faults of its own, which end a sequence early.

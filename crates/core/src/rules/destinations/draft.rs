@@ -277,6 +277,18 @@ impl<'a> Draft<'a> {
             let named = view.route(name).filter(|routed| routed.keys.contains(key));
             if let Some(api) = named.and_then(|routed| routed.api.as_ref()) {
                 server.extend(view.server_at_api(key, api));
+
+                // A base URL at the vendor may be left from an earlier key, so it does not keep a
+                // static one there that gets its first gateway.
+                let is_new = old.is_some_and(|old| view.foreign_address(old, api).is_some());
+                let is_static = !view.refreshes.contains_key(key);
+                if api.is_gateway && is_new && is_static && view.has_base_url_at_vendor() {
+                    let mut of_routes = KeyServer::default();
+                    for api in view.own_apis(key) {
+                        of_routes.extend(view.server_at_api(key, &api));
+                    }
+                    server = view.intersection(&server, &of_routes);
+                }
             }
             server
         });

@@ -108,7 +108,7 @@ impl Draft<'_> {
                 Some(_) => supplied.values.contains(key),
                 None => {
                     self.has_earlier_routes(key, declared)
-                        || self.has_earlier_vendor_url(key, before, declared)
+                        || self.has_vendor_url_beside_gateway(key, declared)
                 }
             };
             if !is_new_value {
@@ -149,12 +149,11 @@ impl Draft<'_> {
         }
     }
 
-    /// Whether a new static credential comes with a route to a gateway, while the provider keeps a
-    /// base URL at the vendor that was set for another key.
-    fn has_earlier_vendor_url(
+    /// Whether a new static credential comes with a route to a gateway, while the provider has a
+    /// base URL at the vendor, which may be left from another key.
+    fn has_vendor_url_beside_gateway(
         &self,
         key: &CredentialKey,
-        before: &Self,
         declared: &BTreeSet<Name>,
     ) -> bool {
         let view = self.destinations();
@@ -162,10 +161,7 @@ impl Draft<'_> {
             let is_gateway = routed.api.as_ref().is_some_and(|api| api.is_gateway);
             is_gateway && declared.contains(&routed.route.name)
         });
-        leads_to_gateway
-            && !view.refreshes.contains_key(key)
-            && view.has_base_url_at_vendor()
-            && before.destinations().has_base_url_at_vendor()
+        leads_to_gateway && !view.refreshes.contains_key(key) && view.has_base_url_at_vendor()
     }
 
     /// Whether a credential has working routes, and none of them leads to its `server.KEY`.
@@ -351,6 +347,10 @@ impl Draft<'_> {
 
         // Of two addresses, a changed one counts, or else the one that the credential has.
         let mut addresses = self.addresses_for(key, before, supplied);
+        if self.has_vendor_url_beside_gateway(key, declared) {
+            let at_vendor = view.base_url.as_ref().and_then(|api| api.addresses.first());
+            addresses.retain(|own| at_vendor.is_none_or(|at| !view.includes(&own.server, at)));
+        }
         let is_present = |address: &Address| view.includes_all(&present, &address.server);
         if addresses.iter().any(|address| address.has_new_host) {
             addresses.retain(|address| address.has_new_host);

@@ -25,6 +25,28 @@ async fn an_unchanged_base_url_at_the_vendor_does_not_get_the_new_key_of_a_gatew
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn nor_does_it_get_that_key_from_a_first_file_or_from_commands() {
+    let team = Team::start().await;
+    team.apply(&(static_key(AT_VENDOR) + &route_to_gateway("corp")))
+        .succeeds();
+    team.ok("sandbox create box --provider llm");
+    assert!(team.hosts_with("new").is_empty());
+    team.0.stop().await;
+
+    let team = Team::start().await;
+    team.create(
+        "--type openai --credential OPENAI_API_KEY=old --config base_url=https://api.openai.com/v1",
+    );
+    team.ok("provider update llm --credential OPENAI_API_KEY=new");
+    team.ok(&format!(
+        "inference set corp --provider llm --model m --url {GATEWAY} --no-check"
+    ));
+    assert_eq!(team.routes(), ["corp new llm.corp.example"]);
+    assert!(team.hosts_with("new").is_empty());
+    team.0.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_azure_endpoint_keeps_its_key_in_its_cloud() {
     let team = Team::start().await;
     let file = |config: &str| {

@@ -75,14 +75,13 @@ async fn the_vendors_issuer_gets_no_secret_of_a_provider_with_its_own_server() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_proxy_for_the_vendor_is_confirmed_with_each_secret() {
+async fn a_proxy_for_the_vendor_is_confirmed_once_for_each_address() {
     let (team, requests) = with_issuers(&[IAM], TOKEN).await;
     team.ok(&format!(
         "WATSONX_APIKEY=first WATSONX_URL=https://proxy.example \
          provider create p --type watsonx --from-existing --token-url {IAM}"
     ));
-    team.0.write("key", "second");
-    team.follow(&team.run("provider update p --credential api_key=@key"));
+    team.ok("provider update p --credential api_key=second");
     assert!(team.ok("export").out.contains(IAM));
 
     let moved = team
@@ -112,6 +111,25 @@ async fn a_secret_that_follows_its_server_in_a_later_change_does_not_reach_the_v
     let confirmed = format!(", refresh: {{token_url: '{IAM}'}}}}]");
     team.apply(&file.replace("}]", &confirmed)).succeeds();
     assert!(requests.lock().unwrap().concat().contains("=new"));
+    team.ok("provider update llm --credential api_key=rotated");
+
+    // The command in the error confirms too.
+    team.ok("provider update llm --config WATSONX_URL=https://proxy.example");
+    team.0.write("key", "asked");
+    team.follow(&team.run("provider update llm --credential api_key=@key"));
+    team.ok("provider update llm --credential api_key=not-asked");
+    assert!(!team.ok("export").out.contains("unconfirmed_server"));
+    team.0.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_unused_setting_is_no_server() {
+    let (team, _) = with_issuers(&["https://gitlab.com/oauth/token"], TOKEN).await;
+    team.create(
+        "--type gitlab --config client_id=a --credential client_secret=b --credential refresh_token=c \
+         --config redirect_url=https://app.example/back --config runbook_url=https://wiki.example",
+    );
+    assert!(team.hosts_with("minted").contains("gitlab.com"));
     team.0.stop().await;
 }
 

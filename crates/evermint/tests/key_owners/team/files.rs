@@ -62,8 +62,25 @@ impl Team<'_> {
             self.apply(&setup).await?;
         }
         self.tally.old_vendor_urls += 1;
+        self.apply_for_first_time().await?;
         self.rotate().await?;
         self.export().await
+    }
+
+    /// The last file has to give its key the same hosts in a new workspace.
+    async fn apply_for_first_time(&mut self) -> Result<(), String> {
+        self.shell.note("# apply the same file in a new workspace");
+        let key = self.source.value();
+        let values = [(self.kind.key(), key), (UNRELATED_KEY, UNRELATED_VALUE)];
+        let name = format!("{}-first", self.shell.workspace());
+        let mut elsewhere = self.site.shell_in(name);
+        elsewhere.run_with(APPLY, &values)?;
+        elsewhere.create_sandbox().await;
+
+        let there = related(&watch::pairs(&elsewhere.bundle().await));
+        let mut here = related(&self.pairs);
+        here.retain(|(value, ..)| value == key);
+        expect_same("a first application", &here, &there)
     }
 
     /// Moves to a command that prints its key only at a later attempt. The old key stays meanwhile.

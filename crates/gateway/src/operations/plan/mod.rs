@@ -14,6 +14,7 @@
 
 pub(crate) mod change;
 mod check;
+mod clouds;
 pub(crate) mod connector;
 mod destinations;
 pub(crate) mod diff;
@@ -350,9 +351,7 @@ impl<'a> Planner<'a> {
         fields.finish(|| Some(()))?;
 
         let refreshes = self.refreshes(&provider, sorted.refresh)?;
-        for refresh in &refreshes {
-            self.check_own_issuer(&provider, refresh)?;
-        }
+        self.check_own_issuers(&mut provider, &refreshes)?;
         provider.connector = self.merged_connector(&refreshes, removals);
         Ok((
             Merged {

@@ -12,7 +12,7 @@ use evermint_core::profile::login::setting;
 
 use super::Planner;
 use super::change::Mode;
-use super::settings::AZURE_DOMAIN;
+use super::clouds::AZURE_DOMAIN;
 
 /// How a request relates to what is stored.
 #[derive(Clone, Copy)]

@@ -3,15 +3,14 @@
 //! Some vendors also sell their service for installation on premises, where it issues its own
 //! tokens. If a setting names such a server while the token endpoint stays the vendor's, the secret
 //! is probably not the vendor's. The server may also be a proxy that passes on the vendor's tokens,
-//! so the operator can confirm the endpoint by giving it. Each new secret needs that confirmation,
-//! because a rotation behind a proxy looks the same as the last step of a move to such a server.
+//! so the operator can confirm the endpoint by giving it. That is needed once for each address. If the
+//! address changes without a secret, the setting `unconfirmed_server` keeps the question for the next one.
 //!
 //! Microsoft's national clouds have their own issuers too.
 
 use evermint_core::destinations::server_setting;
 use evermint_core::id::CredentialKey;
 use evermint_core::network::is_loopback;
-use evermint_core::profile::login::setting;
 use evermint_core::profile::{Format, Profile};
 use evermint_core::provider::Provider;
 
@@ -31,6 +30,16 @@ struct SelfHosted {
     remedy: &'static str,
 }
 
+/// The setting that names a new server until its issuer is confirmed.
+const UNCONFIRMED: &str = "unconfirmed_server";
+
+/// The words of an unknown setting that is probably meant as the server's address.
+#[rustfmt::skip]
+const ADDRESS_WORDS: [&str; 22] = [
+    "host", "url", "api", "base", "server", "instance", "site", "enterprise", "endpoint", "atlassian", "jira", "confluence",
+    "bitbucket", "github", "gh", "gitlab", "gl", "ibm", "watsonx", "wml", "ai", "azure",
+];
+
 const GENERIC: &str = "use the type generic-oauth2 with its token endpoint";
 
 #[rustfmt::skip]
@@ -48,44 +57,109 @@ const AUTHORITY: &str = "authority_host";
 const PUBLIC_AUTHORITY: &str = "login.microsoftonline.com";
 
 impl Planner<'_> {
+    /// Checks the issuers of a changed provider, and remembers a server that is still to be confirmed.
+    pub(super) fn check_own_issuers(
+        &self,
+        provider: &mut Provider,
+        refreshes: &[PlannedRefresh],
+    ) -> Result<(), Error> {
+        let unconfirmed = self.unconfirmed_server(provider, refreshes);
+        for refresh in refreshes {
+            self.check_own_issuer(provider, refresh, unconfirmed.as_deref())?;
+        }
+
+        if self.self_hosted().is_some() {
+            provider.config.remove(UNCONFIRMED);
+        }
+        let mut stored = self.credentials().filter_map(|c| c.refresh.as_ref());
+        let is_at_vendor = |url: &str| {
+            self.self_hosted()
+                .zip(host_of(url))
+                .is_some_and(|(service, host)| service.is_vendors(&host))
+        };
+        let stays_at_vendor = match refreshes.first() {
+            Some(new) => is_at_vendor(&new.plan.config.token_url),
+            None => stored.any(|refresh| is_at_vendor(&refresh.config.token_url)),
+        };
+        if let Some(host) = unconfirmed.filter(|_| stays_at_vendor && !self.is_issuer_confirmed()) {
+            provider.config.insert(UNCONFIRMED.to_owned(), host);
+        }
+        Ok(())
+    }
+
+    fn self_hosted(&self) -> Option<&'static SelfHosted> {
+        let id = self.profile?.id.as_str();
+        SELF_HOSTED.iter().find(|service| service.id == id)
+    }
+
+    /// In a login, the user sees the issuer before it gets any secret.
+    fn is_issuer_confirmed(&self) -> bool {
+        let mut requests = self.change.refreshes.iter();
+        self.intent.login.is_some()
+            || self.change.connector.is_some()
+            || requests.any(|given| !given.token_url.is_empty())
+    }
+
+    /// The customer's own server that a setting names, if it is new or was never confirmed.
+    fn unconfirmed_server(
+        &self,
+        provider: &Provider,
+        refreshes: &[PlannedRefresh],
+    ) -> Option<String> {
+        let (profile, service) = self.profile.zip(self.self_hosted())?;
+        let stored = self.credentials().filter(|c| c.refresh.is_some());
+        let minted = Vec::from_iter(stored.map(|credential| &credential.id.key));
+        let mut keys = refreshes
+            .iter()
+            .map(|new| &new.id.key)
+            .chain(minted.clone());
+
+        keys.find_map(|key| {
+            let before = self.stored.filter(|_| minted.contains(&key));
+            let mut known = before.map_or_else(Vec::new, |old| self.named_hosts(profile, old, key));
+            known.retain(|host| before.and_then(|old| old.config.get(UNCONFIRMED)) != Some(host));
+
+            // A local address counts as a proxy.
+            let mut hosts = self.named_hosts(profile, provider, key).into_iter();
+            hosts.find(|host| {
+                !service.is_vendors(host) && !is_loopback(host) && !known.contains(host)
+            })
+        })
+    }
+
     /// Refuses a new secret for the vendor's issuer if the credential is for another server.
-    pub(super) fn check_own_issuer(
+    fn check_own_issuer(
         &self,
         provider: &Provider,
         new: &PlannedRefresh,
+        unconfirmed: Option<&str>,
     ) -> Result<(), Error> {
         let Some(profile) = self.profile else {
             return Ok(());
         };
 
-        // In a login, the user sees the issuer before it gets any secret.
-        let has_login = self.intent.login.is_some() || self.change.connector.is_some();
         let mut secrets = new.plan.secrets.iter();
         let has_new_secret = secrets.any(|(name, secret)| {
             let stored = new.stored.get(name);
             stored.is_none_or(|stored| stored.expose() != secret.expose())
         });
-        let mut requests = self.change.refreshes.iter();
-        if has_login || !has_new_secret || requests.any(|given| !given.token_url.is_empty()) {
+        if !has_new_secret || self.is_issuer_confirmed() {
             return Ok(());
         }
 
-        let hosts = self.named_hosts(profile, provider, &new.id.key);
         let policy = &self.ports.policy;
         let endpoints = policy.endpoints(&new.plan.config, &new.plan.secrets);
         let mut issuers = endpoints.iter().filter_map(|url| host_of(url));
         if self.is_declared_material(AUTHORITY) && issuers.clone().any(|at| at == PUBLIC_AUTHORITY)
         {
+            let hosts = self.named_hosts(profile, provider, &new.id.key);
             return self.check_national_cloud(new, hosts);
         }
 
-        let Some(service) = SELF_HOSTED.iter().find(|s| s.id == profile.id.as_str()) else {
+        let Some((service, host)) = self.self_hosted().zip(unconfirmed) else {
             return Ok(());
         };
-        // A local address counts as a proxy.
-        let is_own = |host: &&String| !service.is_vendors(host) && !is_loopback(host);
-        let issuer = issuers.find(|host| service.is_vendors(host));
-        let Some((host, issuer)) = hosts.iter().find(is_own).zip(issuer) else {
+        let Some(issuer) = issuers.find(|host| service.is_vendors(host)) else {
             return Ok(());
         };
 
@@ -131,8 +205,8 @@ impl Planner<'_> {
         Ok(())
     }
 
-    /// The hosts that settings name for the credential. A new setting also counts if it only looks
-    /// like an address, because the operator has probably misnamed it.
+    /// The hosts that settings name for the credential. An unknown setting counts if its name is like
+    /// that of the server's address.
     fn named_hosts(
         &self,
         profile: &Profile,
@@ -148,8 +222,9 @@ impl Planner<'_> {
         let is_misnamed = |name: &str| {
             let lower = name.to_ascii_lowercase();
             (lower.ends_with("host") || lower.ends_with("url"))
-                && !setting::ALL.contains(&name)
-                && self.stored.is_none_or(|old| !old.config.contains_key(name))
+                && lower
+                    .split(['_', '-', '.'])
+                    .all(|word| ADDRESS_WORDS.contains(&word))
         };
         let settings = provider.config.iter();
         settings

@@ -5,7 +5,6 @@ use evermint_core::destinations::{ALLOW_VENDOR_HOSTS, SERVER_PREFIX, server_sett
 use evermint_core::id::CredentialKey;
 use evermint_core::profile::binding::Binding;
 use evermint_core::profile::login::setting;
-use evermint_core::profile::refresh::RefreshRequest;
 use evermint_core::profile::{Format, Profile};
 use evermint_core::provider::Provider;
 use evermint_core::suggest;
@@ -15,81 +14,10 @@ use evermint_core::version::Feature;
 
 use super::Planner;
 use super::refresh::PlannedRefresh;
-use super::remedy::host_of;
-use super::values::StaticValues;
 use crate::error::{self, Error};
 use crate::validate::entry;
 
-/// The setting of `azure-openai` that tells the cloud of its resource.
-pub(super) const AZURE_DOMAIN: &str = "AZURE_OPENAI_DOMAIN";
-const AZURE_RESOURCE: &str = "AZURE_OPENAI_RESOURCE";
-const AZURE_ENDPOINT: &str = "AZURE_OPENAI_ENDPOINT";
-
 impl Planner<'_> {
-    /// Records the cloud of an Azure endpoint that is stored as the name of its resource. In the
-    /// other clouds, that name can be somebody else's.
-    ///
-    /// Unchanged settings stay as they are, so that a repeated file or a rotation moves no key. So
-    /// do those of a connector that has keys, whose server cannot change.
-    pub(super) fn keep_azure_cloud(&self, provider: &mut Provider) {
-        let mut known = self.profile.iter().flat_map(|profile| &profile.config);
-        let is_changed = (self.stored).is_none_or(|stored| stored.config != provider.config);
-        if known.any(|key| key.name == AZURE_DOMAIN)
-            && is_changed
-            && !self.has_user_keys()
-            && self.state.has(Feature::AzureClouds)
-            && !self.unfolded_urls().is_empty()
-        {
-            // Only the URLs of the public cloud match the profile's template.
-            let domain = "azure.com".to_owned();
-            provider.config.insert(AZURE_DOMAIN.to_owned(), domain);
-        }
-    }
-
-    /// Returns a warning if a new name of an Azure resource has no effect, because the provider's
-    /// endpoint is that of another resource.
-    ///
-    /// # Errors
-    /// If a new key would go to that endpoint, although the request names only the resource.
-    pub(super) fn check_azure_resource(
-        &self,
-        provider: &Provider,
-        values: &StaticValues,
-    ) -> Result<Option<String>, Error> {
-        let value_in = |provider: &Provider, name| {
-            let (value, _) = self.profile?.config_value(&provider.config, name)?;
-            Some(value.to_ascii_lowercase())
-        };
-        let is_given = |name| {
-            let mut given = self.change.config.keys();
-            given.any(|other| self.is_same_setting(name, other))
-        };
-
-        let host = value_in(provider, AZURE_ENDPOINT).and_then(|url| host_of(&url));
-        let Some((resource, host)) = value_in(provider, AZURE_RESOURCE).zip(host) else {
-            return Ok(None);
-        };
-        let Some((name, domain)) = host.split_once('.') else {
-            return Ok(None);
-        };
-        if !is_given(AZURE_RESOURCE) || !domain.contains(".azure.") || name == resource {
-            return Ok(None);
-        }
-
-        let problem = format!("has no effect while the provider's endpoint is at {host}");
-        let remedy = format!("give the setting endpoint=https://{resource}.{domain} with the key");
-        let mut keys = values.keys();
-        if !is_given(AZURE_ENDPOINT)
-            && keys.any(|key| !provider.config.contains_key(&server_setting(key)))
-        {
-            let problem = format!("{problem}, which would get the new key; {remedy}");
-            return Err(error::invalid_field(&entry("config", "resource"), &problem));
-        }
-        Ok(Some(format!(
-            "resource {problem}; to use {resource}, {remedy}"
-        )))
-    }
-
     /// Checks the new settings that the profile does not know. One that looks like a base URL is
     /// refused, because calls would silently go elsewhere. Any other only gets a warning, since
     /// programs can read it from their route. A connector for users' keys refuses all of them,
@@ -190,12 +118,6 @@ impl Planner<'_> {
         ))
     }
 
-    /// Whether the change is about a connector in which users have stored keys.
-    fn has_user_keys(&self) -> bool {
-        let connector = self.stored.filter(|stored| stored.takes_user_keys());
-        connector.is_some_and(|stored| self.state.connections_of(stored.id, "").next().is_some())
-    }
-
     /// Whether a setting names the server of a credential that the provider has or gets.
     fn is_server_setting(
         &self,
@@ -242,42 +164,6 @@ impl Planner<'_> {
             }
         }
         Ok(())
-    }
-
-    /// A request that updates the scopes of a refresh, if the changed settings select another
-    /// variant of its profile, such as another national cloud. Scopes that the operator has chosen
-    /// stay as they are.
-    pub(super) fn rescoped(&self) -> Option<RefreshRequest> {
-        let profile = self.profile?;
-        let old = self.stored?;
-        if !old.is_plain() || !self.intent.is_patch() {
-            return None;
-        }
-
-        let mut new = old.clone();
-        new.config.retain(|name, _| {
-            !self
-                .change
-                .delete_config
-                .iter()
-                .any(|other| self.is_same_setting(name, other))
-        });
-        self.set(&mut new, self.change.config.clone());
-
-        self.credentials().find_map(|credential| {
-            let spec = profile.spec_of(credential)?;
-            let config = &credential.refresh.as_ref()?.config;
-            let [old_default, new_default] = [old, &new].map(|provider| {
-                spec.selected(profile, &provider.config, &config.material)
-                    .scopes
-                    .clone()
-            });
-            (old_default != new_default && old_default == config.scopes).then(|| RefreshRequest {
-                key: Some(credential.id.key.clone()),
-                scopes: new_default,
-                ..Default::default()
-            })
-        })
     }
 }
 
