@@ -160,6 +160,7 @@ impl AuditListArgs {
             since_number: 0,
             user: self.user.unwrap_or_default(),
             only_workspace: self.only_workspace,
+            only_security: false,
         };
         let answer = client.gateways.read(request.clone()).await?;
         if !self.follow {

@@ -1,5 +1,6 @@
 //! The console's start page: the cluster, its credentials and the newest events.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use axum::extract::Query;
@@ -22,18 +23,14 @@ use crate::visit::{Refusal, Visit};
 const RECORDS: u32 = 200;
 /// Maximum number of shown audit records.
 const EVENTS: usize = 12;
+const SECURITY_EVENTS: u32 = 6;
 /// A replica without a heartbeat for longer is shown as silent, in milliseconds.
 const SILENT: u64 = 3_000;
 
 pub(super) async fn show(Query(filter): Query<Filter>, visit: Visit) -> Result<Response, Refusal> {
     let cluster = visit.call(v1::GetClusterStatusRequest::default()).await?;
-    let newest = v1::ListAuditRequest {
-        newest: true,
-        limit: RECORDS,
-        ..Default::default()
-    };
     let records = if visit.may_audit() {
-        Some(visit.call(newest).await?.records)
+        Some(recent_records(&visit).await?)
     } else {
         None
     };
@@ -42,7 +39,10 @@ pub(super) async fn show(Query(filter): Query<Filter>, visit: Visit) -> Result<R
     let page = move |visit: &Visit| {
         let state = visit.view.state();
         let found = filter.find(&state, visit.view.now(), &visit.caller);
-        let events = records.map(|records| events(records, &state, &visit.calendar()));
+        let events = records.map(|records| {
+            let times = visit.calendar();
+            Vec::from_iter(records.iter().map(|record| event(record, &state, &times)))
+        });
         // The page shows five, and its link to the others leads to the connectors.
         notices.splice(..0, super::refused_keys::notices(visit));
         let problems = found.problems + notices.len();
@@ -72,25 +72,37 @@ pub(super) async fn show(Query(filter): Query<Filter>, visit: Visit) -> Result<R
     visit.scan(page).await
 }
 
-/// The rows for the newest audit records, newest first. Of the failed mints of one credential, only
-/// the newest is shown.
-fn events(
-    records: Vec<v1::AuditRecord>,
-    state: &ClusterState,
-    times: &Page,
-) -> Vec<pages::EventRow> {
+/// The records to show, the newest first. Half of them are kept for security events, which routine
+/// ones would bury. A credential's failed mints appear once.
+async fn recent_records(visit: &Visit) -> Result<Vec<v1::AuditRecord>, Refusal> {
+    let newest = |limit, only_security| v1::ListAuditRequest {
+        newest: true,
+        limit,
+        only_security,
+        ..Default::default()
+    };
+    let mut shown = visit.call(newest(SECURITY_EVENTS, true)).await?.records;
+
     let mut failed = BTreeSet::new();
-    let shown = records
+    for record in visit
+        .call(newest(RECORDS, false))
+        .await?
+        .records
         .into_iter()
         .rev()
-        .filter(|record| match &record.event {
+    {
+        let is_new = match &record.event {
             Some(Event::Mint(mint)) if mint.generation == 0 => {
                 failed.insert((mint.provider_id.clone(), mint.credential_key.clone()))
             }
             _ => true,
-        });
-    let shown = shown.take(EVENTS);
-    shown.map(|record| event(&record, state, times)).collect()
+        };
+        if is_new && shown.len() < EVENTS && shown.iter().all(|r| r.number != record.number) {
+            shown.push(record);
+        }
+    }
+    shown.sort_by_key(|record| Reverse(record.number));
+    Ok(shown)
 }
 
 /// The state of the cluster, after the number of `problems` with credentials if there are any.

@@ -7,6 +7,22 @@ use super::MARKUP;
 use super::replica::Replica;
 
 #[tokio::test]
+async fn the_sandboxes_of_tasks_do_not_bury_the_recent_security_events() {
+    let replica = Replica::start().await;
+    let provider = json!({"name": "audited", "type": "openai", "credentials": {"OPENAI_API_KEY": {"value": "made-up"}}});
+    replica.post("/v1/providers", provider).await;
+    let create = |n| replica.post("/v1/sandboxes", json!({"name": format!("task-{n}")}));
+    join_all((0..20).map(create)).await;
+
+    let page = replica.admin().await.get("/").await.text();
+    let (_, events) = page.split_once("Recent events").unwrap();
+    assert!(
+        events.contains("audited") && events.contains("task-"),
+        "{events}"
+    );
+}
+
+#[tokio::test]
 async fn the_audit_trail_is_searched_by_words_kind_and_time() {
     let replica = Replica::start().await;
     let create = |n| replica.post("/v1/sandboxes", json!({"name": format!("task-{n:03}")}));

@@ -36,6 +36,7 @@ impl Audit for Services {
                 key: key?,
                 user: user?,
                 only_workspace: request.only_workspace,
+                only_security: request.only_security,
                 kind,
                 who: request.who,
                 since: Position(request.since_position),

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use evermint_core::audit::{AuditRecord, EventKind, Origin, RefusedCalls};
+use evermint_core::audit::{AuditRecord, EventKind, Origin, RefusedCalls, Trail};
 use evermint_core::command::{Command, RecordDeniedCalls};
 use evermint_core::connector::UserId;
 use evermint_core::id::{CredentialKey, Name, Position, Workspace};
@@ -29,6 +29,7 @@ pub(crate) struct AuditFilter {
     pub(crate) user: Option<UserId>,
     /// Whether only the records of `workspace` match. A `user` implies it.
     pub(crate) only_workspace: bool,
+    pub(crate) only_security: bool,
     pub(crate) kind: Option<EventKind>,
     /// A prefix of the caller's identity, or of the person's name.
     pub(crate) who: String,
@@ -98,6 +99,7 @@ impl Operations {
                 .map_or(("", ""), |by| (&by.who, &by.name));
             let event = &record.event;
             filter.kind.is_none_or(|kind| kind == event.into())
+                && (!filter.only_security || record.trail == Trail::Security)
                 && filter.matches_caller(who, name)
                 && record.position > filter.since
                 && filter.matches_owner(record, subject.as_ref(), &owners)

@@ -352,7 +352,8 @@ fn each_method_has_a_decision() {
 async fn no_sequence_of_calls_gives_a_backend_a_token() {
     let (mut responses, mut secrets, mut succeeded) = (0, 0, BTreeSet::new());
 
-    for seed in 0..seeds(1) {
+    // A single walk may never get one of the allowed methods to succeed.
+    for seed in 0..seeds(3) {
         let product = Product::start().await;
         let rival = add_backend(&product.world, "rival", json!({"providers": ["private"]})).await;
         let sandbox = json!({"name": "rivals", "providers": ["private"], "ttl_ms": 3_600_000});
