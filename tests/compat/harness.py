@@ -124,7 +124,7 @@ class Replica(replicas.Replica):
     def __init__(self, program: Path, data_dir: Path, issuer: Issuer, token_urls: Sequence[str] = ()) -> None:
         super().__init__(program, data_dir, [free_port() for _ in range(3)])
         self.issuer, self.token_urls = issuer, token_urls
-        # The options of 44ad7b5 differ from those of all later releases.
+        # The options of 0.1.0 differ from those of all later releases.
         self.help = run(program, "serve", "--help").stdout
         self.is_first_release = "--init" in self.help
         self.has_connectors = run(program, "connector", "--help", check=False).returncode == 0

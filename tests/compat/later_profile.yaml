@@ -1,4 +1,4 @@
-# The fields that the profile format has gained since release 44ad7b5.
+# The fields that the profile format has gained since release 0.1.0.
 id: diary
 display_name: The diary
 credentials:

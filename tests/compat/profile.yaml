@@ -1,4 +1,4 @@
-# The fields of the profile format of release 44ad7b5.
+# The fields of the profile format of release 0.1.0.
 id: ledger
 aliases: [ledger-api]
 display_name: The ledger

@@ -1,4 +1,4 @@
-"""Commands and settings of release 44ad7b5 work with the current program. Run it with `tests/compat/run`."""
+"""Commands and settings of release 0.1.0 work with the current program. Run it with `tests/compat/run`."""
 
 import json
 import shutil

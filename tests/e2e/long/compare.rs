@@ -4,9 +4,9 @@ use std::process::Command;
 
 use evermint_harness::{evermint, release};
 
-fn compare_with(commit: &str) {
+fn compare_with(version: &str) {
     let status = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/walk/compare"))
-        .arg(release(commit))
+        .arg(release(version))
         .arg(evermint())
         .status()
         .unwrap();
@@ -15,22 +15,22 @@ fn compare_with(commit: &str) {
 
 #[test]
 fn scripts_differ_from_release_0_1_10_only_as_intended() {
-    compare_with("2320151");
+    compare_with("0.1.10");
 }
 
 /// Users may skip a release.
 #[test]
 fn scripts_differ_from_release_0_1_9_only_as_intended() {
-    compare_with("7a731ce");
+    compare_with("0.1.9");
 }
 
 #[test]
 fn scripts_differ_from_release_0_1_8_only_as_intended() {
-    compare_with("f2b79f8");
+    compare_with("0.1.8");
 }
 
 /// Release 0.1.8 broke some scripts that 0.1.7 ran.
 #[test]
 fn scripts_differ_from_release_0_1_7_only_as_intended() {
-    compare_with("2f5462c");
+    compare_with("0.1.7");
 }

@@ -179,7 +179,7 @@ async fn calls_are_listed_by_each_replica_and_cost_no_log_entry() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_agent_of_the_last_release_gets_no_token_that_has_rules() {
     let api = Api::start().await;
-    let old = release("8c0609e");
+    let old = release("0.1.1");
     let cluster = start(&api).await;
     let (_agent, url) = agent(&old, &cluster, 0, "").await;
     assert_eq!(call(&url).await.0, 200);

@@ -12,7 +12,7 @@ use evermint_harness::{
 use evermint_proto::v1::clients_client::ClientsClient;
 use futures::future::join_all;
 
-pub(crate) const LAST_RELEASE: &str = "2320151";
+pub(crate) const LAST_RELEASE: &str = "0.1.10";
 const CREDENTIALS: usize = 10;
 const ACCESS_TTL: Duration = Duration::from_secs(40);
 const BOUND: Duration = Duration::from_secs(60);
@@ -24,7 +24,7 @@ async fn replicas_of_the_last_release_are_replaced_without_a_failed_read_or_a_lo
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn an_upgrade_may_skip_a_release() {
-    upgrade_from("8c0609e").await;
+    upgrade_from("0.1.1").await;
 }
 
 #[test]
@@ -36,7 +36,7 @@ fn up_and_doctor_report_a_personal_replica_of_the_last_release_until_it_is_resta
         "$new" up; "$new" doctor
         "$new" down; "$new" up; "$new" up; "$new" doctor"#;
     let mut shell = Cli::default()
-        .with("old", release("6dfa551"))
+        .with("old", release("0.1.6"))
         .with("new", evermint())
         .with("port", evermint_ports::free_port().to_string())
         .shell();
@@ -56,7 +56,7 @@ fn up_and_doctor_report_a_personal_replica_of_the_last_release_until_it_is_resta
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn new_options_are_refused_until_the_last_replica_is_upgraded() {
     let mut cluster = Cluster::start(Options {
-        binary: Some(release("6dfa551")),
+        binary: Some(release("0.1.6")),
         ..Options::default()
     })
     .await;
@@ -113,7 +113,7 @@ async fn new_options_are_refused_until_the_last_replica_is_upgraded() {
 #[tokio::test(flavor = "multi_thread")]
 async fn nobody_is_added_while_one_replica_knows_no_people() {
     let mut cluster = Cluster::start(Options {
-        binary: Some(release("2320151")),
+        binary: Some(release("0.1.10")),
         ..Options::default()
     })
     .await;
@@ -149,7 +149,7 @@ async fn nobody_is_added_while_one_replica_knows_no_people() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replica_of_the_last_release_never_makes_a_backend_a_reader() {
     let mut cluster = Cluster::start(Options {
-        binary: Some(release("2f5462c")),
+        binary: Some(release("0.1.7")),
         ..Options::default()
     })
     .await;
@@ -208,8 +208,8 @@ fn assert_refused_by(cluster: &Cluster, n: usize, args: &[&str], reason: &str) {
     ran.fails_with(code, reason);
 }
 
-async fn upgrade_from(commit: &str) {
-    let old = release(commit);
+async fn upgrade_from(version: &str) {
+    let old = release(version);
     let idp = Idp::built_in(ACCESS_TTL).await;
     let mut cluster = Cluster::start(Options {
         binary: Some(old.clone()),
@@ -246,7 +246,7 @@ async fn upgrade_from(commit: &str) {
     let (new, old) = (evermint(), old.as_path());
     let mut binaries = [old; 3];
     for (n, binary) in [(0, new), (0, old), (0, new), (1, new), (2, new)] {
-        if commit == LAST_RELEASE && binaries.contains(&new) {
+        if version == LAST_RELEASE && binaries.contains(&new) {
             change_leaders(&mut cluster, binaries).await;
         }
 

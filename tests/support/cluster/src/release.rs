@@ -7,14 +7,21 @@ use std::process::Command;
 use crate::binary::profile_dir;
 use crate::wait::say;
 
-/// The path of `evermint` as `commit` builds it.
+/// The version and the commit of each release, one per line.
+const RELEASES: &str = include_str!("../../../releases.txt");
+
+/// The path of `evermint` in the release `version`, such as `0.1.10`.
 ///
 /// `EVERMINT_BIN_<COMMIT>`, in upper case, selects a program that is built already. Otherwise it is
 /// built once, and kept in `target/releases`.
 ///
 /// # Panics
-/// If the repository does not have the commit, or it cannot be built.
-pub fn release(commit: &str) -> PathBuf {
+/// If the repository does not have the release, or it cannot be built.
+pub fn release(version: &str) -> PathBuf {
+    let mut releases = RELEASES.lines().filter_map(|line| line.split_once(' '));
+    let (_, commit) = releases
+        .find(|(known, _)| *known == version)
+        .unwrap_or_else(|| panic!("tests/releases.txt has no release {version}"));
     if let Some(path) = std::env::var_os(format!("EVERMINT_BIN_{}", commit.to_uppercase())) {
         return path.into();
     }
@@ -23,7 +30,7 @@ pub fn release(commit: &str) -> PathBuf {
     let releases = target_dir.join("releases");
     let binary = releases.join(format!("evermint-{commit}"));
     if !binary.exists() {
-        say(&format!("building release {commit}"));
+        say(&format!("building release {version}"));
         fs::create_dir_all(&releases).expect("a directory for releases");
         let source = tempfile::tempdir_in(&releases).expect("a directory for the source");
         export(commit, source.path());
