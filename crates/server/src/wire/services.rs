@@ -218,6 +218,7 @@ impl Services<'_> {
             self.api_metrics.clone(),
             config::connections_max(self.settings),
             export,
+            Arc::clone(&self.outbound.minter),
         ));
         parts.until_stop("the monitor", Arc::clone(&monitor), Monitor::run);
 
