@@ -23,6 +23,8 @@ use crate::upstream::request_body::RequestBody;
 /// The headers in which the SDKs of OpenAI, Anthropic and NVIDIA send their key.
 const KEY_HEADERS: [HeaderName; 2] = [AUTHORIZATION, HeaderName::from_static("x-api-key")];
 
+const AZURE_KEY: &str = "api-key";
+
 /// Responds to a request for the agent's own model API.
 pub(crate) async fn serve_or_route(
     state: &Arc<AgentState>,
@@ -87,7 +89,18 @@ fn replace_own_keys(
             has_removed = true;
         }
     }
-    if !has_removed || KEY_HEADERS.iter().any(|name| headers.contains_key(name)) {
+    if KEY_HEADERS.iter().any(|name| headers.contains_key(name)) {
+        return;
+    }
+
+    // OpenAI's classes for Azure read the variable too. Beside a placeholder, this header is meant
+    // for the gateway.
+    if headers
+        .get(AZURE_KEY)
+        .is_some_and(|key| matches!(resolver.header(AZURE_KEY, key.as_bytes()), Ok(None)))
+    {
+        headers.remove(AZURE_KEY);
+    } else if !has_removed {
         return;
     }
 

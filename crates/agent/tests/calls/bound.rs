@@ -363,6 +363,15 @@ async fn a_variable_for_a_gateway_leads_no_key_of_the_programs_own_there() {
             assert!(!seen.headers.contains_key("x-api-key"));
         }
 
+        let for_azure = direct.post(format!("{at_agent}/chat/completions"));
+        for_azure
+            .header("api-key", "own")
+            .body("{}")
+            .send()
+            .await
+            .unwrap();
+        assert!(!world.api.last().headers.contains_key("api-key"));
+
         // A program that names the gateway itself keeps its key.
         call(world.client(), &gateway, "sent-as-it-is")
             .await

@@ -115,6 +115,8 @@ async fn a_secret_that_follows_its_server_in_a_later_change_does_not_reach_the_v
 
     // The command in the error confirms too.
     team.ok("provider update llm --config WATSONX_URL=https://proxy.example");
+    team.0.write("file.yaml", &team.ok("export").out);
+    team.ok("diff -f file.yaml");
     team.0.write("key", "asked");
     team.follow(&team.run("provider update llm --credential api_key=@key"));
     team.ok("provider update llm --credential api_key=not-asked");

@@ -97,7 +97,12 @@ impl Planner<'_> {
         let mut requests = self.change.refreshes.iter();
         self.intent.login.is_some()
             || self.change.connector.is_some()
-            || requests.any(|given| !given.token_url.is_empty())
+            || (requests.any(|given| !given.token_url.is_empty()) && !self.repeats_question())
+    }
+
+    /// An export has the token endpoint, although nobody may have confirmed it.
+    fn repeats_question(&self) -> bool {
+        self.change.config.contains_key(UNCONFIRMED)
     }
 
     /// The customer's own server that a setting names, if it is new or was never confirmed.
@@ -239,7 +244,9 @@ impl Planner<'_> {
             "" => format!("https://{issuer}"),
             url => url.to_owned(),
         };
-        if self.intent.omitted == Omitted::Removed {
+        if self.repeats_question() {
+            format!("remove the setting {UNCONFIRMED}, and give the token endpoint {url}")
+        } else if self.intent.omitted == Omitted::Removed {
             format!("set refresh.token_url to {url} in the file")
         } else if self.intent.is_patch() {
             let given = new.plan.secrets.keys().filter(|s| !new.kept.contains(*s));
