@@ -51,7 +51,7 @@ impl Mutant {
         (Self::Replica(Defect::NoJournal), 249),
         (Self::Replica(Defect::NoTicketFencing), 469),
         (Self::Replica(Defect::ResultsNeedOwnRaft), 17),
-        (Self::Replica(Defect::KeepsPauseAfterOutage), 10),
+        (Self::Replica(Defect::KeepsPauseAfterOutage), 778),
         (Self::FailuresNeverMove, 99),
         (Self::WaitingNeverMoves, 19),
         (Self::RefusalsAreFinal, 4),

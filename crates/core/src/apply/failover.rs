@@ -110,7 +110,14 @@ impl Tx<'_> {
         };
         let is_repeated = credential.note_failure(replica, attempt);
         let must_move = is_repeated || self.is_one_failure_enough(&credential, failure.class);
+        let is_pausing = now < credential.movable_from();
         let has_moved = must_move && credential.pass_on(self.state, replica, now);
+        if is_pausing
+            && failure.class == FailureClass::Unsent
+            && self.state.has(Feature::EarlyRounds)
+        {
+            credential.retry_elsewhere(self.state, replica);
+        }
 
         // In a *round*, each replica tries the credential once.
         let next_round_at = credential.failover.as_ref().and_then(|f| f.next_round_at);

@@ -144,6 +144,20 @@ impl Credential {
         false
     }
 
+    /// Between two rounds, gives the next retry to the replica whose failure is the oldest. The time
+    /// of that retry stays, so the issuer gets no further request.
+    pub(crate) fn retry_elsewhere(&mut self, state: &State, from: ReplicaId) {
+        let failed_at = |replica| Some(self.failover.as_ref()?.failed.get(&replica)?.at);
+        let next = shards_from(state, self.home_shard(state))
+            .filter(|(_, replica)| *replica != from)
+            .min_by_key(|(_, replica)| failed_at(*replica));
+        if let Some((shard, _)) = next
+            && owner_of(state, self.shard) == Some(from)
+        {
+            self.shard = shard;
+        }
+    }
+
     /// Records that `replica` has minted, and returns the credential to its home shard when it is
     /// time to try that again.
     pub(crate) fn note_success(&mut self, state: &State, replica: ReplicaId, now: UnixMs) {

@@ -202,7 +202,7 @@ pub enum Feature {
     People,
     /// A refused connection that nobody reads waits for minutes before its first retry.
     RareConnectionRetries,
-    /// An owner may pass a credential on before the pause between two rounds of failover is over.
+    /// A credential can leave its owner during the pause between two rounds of failover.
     EarlyRounds,
 }
 

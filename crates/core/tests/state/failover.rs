@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use evermint_core::command::{AssignShards, Command, Done, PassCredential, RegisterReplica};
+use evermint_core::command::{
+    AssignShards, Command, Done, PassCredential, RegisterReplica, RotateCredential,
+};
 use evermint_core::id::{InstallationId, ReplicaId, ShardId};
 use evermint_core::mint::FailureClass;
 use evermint_core::strategy::{ReplayPolicy, Strategy};
@@ -113,6 +115,28 @@ fn check_round(level: u32, may_end_pause: bool) {
 
     assert_eq!(pass(&mut w), may_end_pause);
     assert_eq!(owner(&w) != home, may_end_pause);
+}
+
+#[test]
+fn between_two_rounds_a_retry_that_cannot_be_sent_leaves_the_next_one_to_another_replica() {
+    for (level, replicas) in [(LEVEL_11, 1), (FEATURE_LEVEL, 3)] {
+        let mut w = cluster(level);
+        let pause = |w: &World| w.token().movable_from();
+        while pause(&w) <= w.state.meta.clock {
+            mint(&mut w, Err(FailureClass::Unsent));
+        }
+
+        // A rotation is due immediately, so that the pause does not run out.
+        let mut owners = Vec::from_iter((0..3).map(|_| {
+            w.done(Command::RotateCredential(RotateCredential {
+                credential: token(),
+            }));
+            mint(&mut w, Err(FailureClass::Unsent))
+        }));
+        owners.sort();
+        owners.dedup();
+        assert_eq!(owners.len(), replicas);
+    }
 }
 
 /// G16. Level 4 has the rules of release 0.1.3.
