@@ -322,11 +322,11 @@ impl System {
 
 /// Some fields of `etcdserverpb.PutRequest`.
 #[derive(Clone, PartialEq, prost::Message)]
-struct EtcdPut {
+pub(crate) struct EtcdPut {
     #[prost(bytes = "vec", tag = "1")]
-    key: Vec<u8>,
+    pub(crate) key: Vec<u8>,
     #[prost(bytes = "vec", tag = "2")]
-    value: Vec<u8>,
+    pub(crate) value: Vec<u8>,
 }
 
 /// Some fields of `etcdserverpb.StatusResponse`.
@@ -349,7 +349,11 @@ struct EtcdHeader {
 #[derive(Clone, PartialEq, prost::Message)]
 struct Nothing {}
 
-async fn call<Q, A>(channel: Channel, path: PathAndQuery, request: Q) -> Result<A, Status>
+pub(crate) async fn call<Q, A>(
+    channel: Channel,
+    path: PathAndQuery,
+    request: Q,
+) -> Result<A, Status>
 where
     Q: prost::Message + Send + Sync + 'static,
     A: prost::Message + Default + Send + Sync + 'static,

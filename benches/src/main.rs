@@ -12,6 +12,7 @@ mod cores;
 mod credentials;
 mod dead_grants;
 mod deletions;
+mod etcd_watch;
 mod failover;
 mod http_reads;
 mod import;
@@ -108,7 +109,7 @@ enum Which {
     /// Authenticated reads over HTTP, beside Vault and nginx: their rate, and their longest pause
     /// when the token changes and when the leader is killed.
     HttpReads,
-    /// From a commit to the last watcher, beside a bare tonic fan-out of the same size.
+    /// From a commit to the last watcher, beside etcd's watch and a bare tonic fan-out of the same size.
     Watchers,
     /// Mints when many credentials are due at once.
     Mints,

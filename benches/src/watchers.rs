@@ -1,22 +1,24 @@
 //! Time from an acknowledged commit to the last of many watchers, compared with a bare tonic
-//! fan-out of the same size from one server.
+//! fan-out of the same size from one server, and with etcd's watch.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use evermint_proto::v1::WatchBundleRequest;
 use evermint_proto::v1::bundles_client::BundlesClient;
+use futures::stream::{BoxStream, StreamExt as _};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tonic::transport::Channel;
 
 use crate::bare::Bare;
 use crate::cluster::Cluster;
+use crate::etcd_watch;
 use crate::measure::{ms, quantile, say};
 use crate::sandbox::{Sandbox, name};
 
 /// Number of connections, which the watchers share.
-const CONNECTIONS: usize = 30;
+const CONNECTIONS: usize = 90;
 /// Number of measured changes.
 const CHANGES: u64 = 20;
 /// Maximum time until the last watcher has a change.
@@ -33,7 +35,8 @@ pub(crate) async fn run(
         "\nFrom a commit to the last of {watchers} watchers of {sandboxes} sandboxes on {CONNECTIONS} connections, {size} bytes, median and worst of {CHANGES}"
     ));
 
-    let bare = Crowd::gather(vec![server.url.clone()], watchers, sandboxes).await?;
+    let of_bundle = async |channel, n| watch_bundle(channel, name(n % sandboxes)).await;
+    let bare = Crowd::gather(vec![server.url.clone()], watchers, of_bundle).await?;
     let mut client = BundlesClient::connect(server.url.clone()).await?;
     let mut alone = Vec::new();
     for _ in 0..CHANGES {
@@ -44,8 +47,8 @@ pub(crate) async fn run(
     }
     drop(bare);
 
-    let crowd = Crowd::gather(cluster.urls(), watchers, sandboxes).await?;
-    let (mut acknowledged, mut seen) = (Vec::new(), Vec::new());
+    let crowd = Crowd::gather(cluster.urls(), watchers, of_bundle).await?;
+    let (mut acknowledged, mut seen, mut whole) = (Vec::new(), Vec::new(), Vec::new());
     for _ in 0..CHANGES {
         let began = Instant::now();
         let generation = sandbox.change().await?;
@@ -53,7 +56,10 @@ pub(crate) async fn run(
         acknowledged.push(committed - began);
         crowd.all_saw(generation).await?;
         seen.push(committed.elapsed());
+        whole.push(began.elapsed());
     }
+    drop(crowd);
+
     let row = |what: &str, times: &mut [Duration]| {
         let half = quantile(times, 0.5);
         say(format_args!(
@@ -73,7 +79,53 @@ pub(crate) async fn run(
         "ratio {:.2}",
         ours.as_secs_f64() / bare.as_secs_f64()
     ));
+
+    // Either system can notify watchers before it acknowledges the write.
+    let ours = row("start of the write to the last watcher", &mut whole);
+    match Cluster::etcd().await? {
+        Some(etcd) => {
+            let theirs = row("the same with etcd", &mut of_etcd(&etcd, watchers).await?);
+            say(format_args!("ratio {:.2}", ours.div_duration_f64(theirs)));
+        }
+        None => say("etcd is not installed: apt-get install etcd-server"),
+    }
     Ok(())
+}
+
+/// The times from the start of a write to the last of the `watchers` of its key.
+async fn of_etcd(etcd: &Cluster, watchers: usize) -> anyhow::Result<Vec<Duration>> {
+    let open = async |channel, _| etcd_watch::watch(channel).await;
+    let crowd = Crowd::gather(etcd.urls(), watchers, open).await?;
+    let channel = etcd.members[0].connect().await?;
+
+    let mut times = Vec::new();
+    for _ in 0..CHANGES {
+        let began = Instant::now();
+        crowd
+            .all_saw(etcd_watch::change(channel.clone()).await?)
+            .await?;
+        times.push(began.elapsed());
+    }
+    Ok(times)
+}
+
+/// Waits for the first bundle of a sandbox, and returns the generations of the next ones.
+async fn watch_bundle(
+    channel: Channel,
+    sandbox: String,
+) -> anyhow::Result<BoxStream<'static, u64>> {
+    let request = WatchBundleRequest {
+        sandbox,
+        ..WatchBundleRequest::default()
+    };
+    let mut stream = BundlesClient::new(channel)
+        .watch_bundle(request)
+        .await?
+        .into_inner();
+    stream.message().await?;
+    Ok(stream
+        .map(|message| message.map_or(0, |message| message.generation))
+        .boxed())
 }
 
 /// Watchers that record the newest generation that they received.
@@ -83,8 +135,12 @@ struct Crowd {
 }
 
 impl Crowd {
-    /// Starts `count` watchers, spread over `urls`, and waits until each has its first bundle.
-    async fn gather(urls: Vec<String>, count: usize, sandboxes: usize) -> anyhow::Result<Self> {
+    /// Starts `count` watchers, spread over `urls`, with a stream from `open` for each number.
+    async fn gather(
+        urls: Vec<String>,
+        count: usize,
+        open: impl AsyncFn(Channel, usize) -> anyhow::Result<BoxStream<'static, u64>>,
+    ) -> anyhow::Result<Self> {
         let mut channels = Vec::new();
         for n in 0..CONNECTIONS {
             let endpoint = Channel::from_shared(urls[n % urls.len()].clone())?.tcp_nodelay(true);
@@ -93,20 +149,14 @@ impl Crowd {
         let mut streams = JoinSet::new();
         let mut seen = Vec::new();
         for n in 0..count {
-            let mut client = BundlesClient::new(channels[n % CONNECTIONS].clone());
-            let request = WatchBundleRequest {
-                sandbox: name(n % sandboxes),
-                ..WatchBundleRequest::default()
-            };
-            let mut stream = client.watch_bundle(request).await?.into_inner();
-            stream.message().await?;
+            let mut stream = open(channels[n % CONNECTIONS].clone(), n).await?;
             let newest = Arc::new(watch::Sender::new(0));
             seen.push(newest.subscribe());
             streams.spawn(async move {
-                while let Ok(Some(message)) = stream.message().await {
+                while let Some(generation) = stream.next().await {
                     newest.send_if_modified(|seen| {
-                        let newer = message.generation > *seen;
-                        *seen = message.generation.max(*seen);
+                        let newer = generation > *seen;
+                        *seen = generation.max(*seen);
                         newer
                     });
                 }
