@@ -236,7 +236,12 @@ pub(crate) fn build(
 
     // The revisions are hashes of a copy in which each value is replaced by the position of the
     // command that set it. They therefore change with a value, but reveal nothing about it.
-    let public = assembler.bundle(|credential| masked(credential, opened[&credential.id].clone()));
+    let mut public =
+        assembler.bundle(|credential| masked(credential, opened[&credential.id].clone()));
+    // Earlier releases do not have these names, and have to arrive at the same revision.
+    for credential in &mut public.credentials {
+        credential.secret_variables.clear();
+    }
     let revision = format!("{:016x}", xxh3_64(&public.encode_to_vec()));
     let environment_revision = environment_revision(public);
 
