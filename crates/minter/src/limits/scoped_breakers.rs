@@ -140,7 +140,9 @@ impl ScopedBreakers {
 
     /// Whether the outage has outlasted a reader's wait, and no probe is about to show its end.
     pub(crate) fn is_lasting(&self, requester: &Requester, now: Instant) -> bool {
-        let mut failing = scopes(Some(requester)).filter_map(|scope| self.failing.get(&scope));
+        // A suspect credential also waits for the probes of the others.
+        let scopes = scopes(Some(requester)).chain(scopes_in_set(Some(requester), false));
+        let mut failing = scopes.filter_map(|scope| self.failing.get(&scope));
         failing.any(|failing| {
             failing.opened_at.is_some_and(|at| now - at >= READER_WAIT)
                 && failing.breaker.is_stalled(now)

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use evermint_core::command::{Command, DropExpiredTokens, MintOnDemand};
 use evermint_core::connector::BATCH_MAX;
-use evermint_core::credential::{Credential, Phase, Refresh};
+use evermint_core::credential::{Credential, Phase};
 use evermint_core::id::{CredentialId, Position, SandboxId, ShardId};
 use evermint_core::priority::READER_WAIT;
 use evermint_core::provider::Sandbox;
@@ -24,10 +24,6 @@ use futures::StreamExt as _;
 use tokio::time::Instant;
 
 use crate::operations::Operations;
-
-/// How long a reader waits for the retry of a mint that its issuer has failed. That is enough if the
-/// issuer has recovered.
-const RETRY_WAIT: Duration = Duration::from_secs(2);
 
 /// A reader waits this long after the replica began to stop, which leaves time to answer before
 /// connections are closed.
@@ -210,12 +206,7 @@ impl Operations {
     /// the owner turns the reader away, or when the next attempt is not [worth waiting for](is_worth_waiting).
     pub(crate) async fn await_token(self: &Arc<Self>, old: &Credential) {
         let view = &self.replica.view;
-        let has_failed = |r: &Refresh| r.failures() > 0 && r.refused_since().is_none();
-        let until = if old.refresh.iter().any(has_failed) {
-            Instant::now() + RETRY_WAIT
-        } else {
-            Instant::now() + READER_WAIT
-        };
+        let until = Instant::now() + READER_WAIT;
         let mut turned_away = view
             .turned_away()
             .filter(|ids| std::future::ready(ids.contains(&old.id)));
@@ -302,8 +293,9 @@ fn bundle_wait(connection: &Credential, now: UnixMs) -> Duration {
 /// Whether a reader that has found `old` without a token keeps waiting, now that the credential is
 /// `current`.
 ///
-/// A reader waits for a first attempt, and for one retry that is due. That matters most for refused
-/// material, because an app that is told to send its user to a login will not ask again.
+/// A reader waits for a first attempt, and for one retry of refused material, because an app that is
+/// told to send its user to a login will not ask again. It also waits for one retry after an outage,
+/// unless that is running already and may hang. If the outage goes on, the owner turns it away.
 fn is_worth_waiting(state: &State, old: &Credential, current: &Credential, now: UnixMs) -> bool {
     let Some((before, refresh)) = old.refresh.as_ref().zip(current.refresh.as_ref()) else {
         return false;
@@ -317,5 +309,9 @@ fn is_worth_waiting(state: &State, old: &Credential, current: &Credential, now: 
     }
 
     let is_retry_imminent = refresh.due_at() <= now || current.is_wanted_at(state, now);
-    refresh.failures() == before.failures() && is_retry_imminent
+    let is_after_outage =
+        before.backoff().is_some() && old.phase == Phase::Idle && !old.has_lost_mint();
+    (refresh.refused_since().is_some() || is_after_outage)
+        && refresh.failures() == before.failures()
+        && is_retry_imminent
 }
