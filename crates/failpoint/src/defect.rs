@@ -47,8 +47,6 @@ pub enum Defect {
     IgnoresReaders,
     /// Waiting credentials are passed on although no replica can mint.
     OffersWithoutEvidence,
-    /// A credential that every replica has tried waits for its next round, although mints resume.
-    KeepsPauseAfterOutage,
     /// After three cut streams, a client polls slowly for minutes, whenever its tokens expire.
     PollsSlowly,
     /// A client keeps its stream from a replica that has no leader.

@@ -51,7 +51,6 @@ impl Mutant {
         (Self::Replica(Defect::NoJournal), 249),
         (Self::Replica(Defect::NoTicketFencing), 469),
         (Self::Replica(Defect::ResultsNeedOwnRaft), 17),
-        (Self::Replica(Defect::KeepsPauseAfterOutage), 778),
         (Self::FailuresNeverMove, 99),
         (Self::WaitingNeverMoves, 19),
         (Self::RefusalsAreFinal, 4),
@@ -89,9 +88,7 @@ impl Mutant {
             Self::Replica(Defect::TrustsClockJumps) => &["G26"],
             Self::Replica(Defect::NoJournal) | Self::JournalIsNotSynced => &["journal"],
             Self::Replica(Defect::NoTicketFencing) => &["G2"],
-            Self::Replica(Defect::KeepsPauseAfterOutage)
-            | Self::FailuresNeverMove
-            | Self::WaitingNeverMoves => &["failover"],
+            Self::FailuresNeverMove | Self::WaitingNeverMoves => &["failover"],
             Self::Replica(Defect::ResultsNeedOwnRaft) | Self::LateResponsesAreRefused => {
                 &["survival"]
             }

@@ -321,6 +321,8 @@ async fn refusals_between_lost_responses_do_not_keep_the_breaker_closed() {
         Reply::Raw(json(504, "{}")),
         Reply::Raw(http(200, "", "<html>Back soon</html>")),
         Reply::Raw(http(200, "", "")),
+        Reply::Raw(json(200, "{}")),
+        Reply::Raw(json(200, r#"{"access_tok"#)),
         Reply::Close,
     ];
     let refusals = [

@@ -1,5 +1,6 @@
 //! Reads an issuer's response up to a size limit, and decompresses it.
 
+use std::collections::BTreeMap;
 use std::io::Read;
 use std::time::{Duration, SystemTime};
 
@@ -63,12 +64,10 @@ impl IssuerResponse {
 
     /// Tells the circuit breakers what this response shows about the issuer.
     pub(super) fn report_to(&self, permit: IssuerPermit) {
-        // A gateway can answer with a page of its own, after the issuer has replaced the token.
-        let is_page = |body: &[u8]| matches!(body.trim_ascii_start().first(), None | Some(b'<'));
         let body = self.body.as_ref().map_or(&[][..], |body| body.as_slice());
 
         match self.status.as_u16() {
-            200..=299 if permit.risks_grant() && is_page(body) => permit.failed(),
+            200..=299 if permit.risks_grant() && is_garbled(body) => permit.failed(),
             200..=299 if !has_only_error(body) => permit.succeeded(),
             429 => permit.throttled(),
             500..=599 => permit.failed(),
@@ -88,6 +87,17 @@ impl IssuerResponse {
     /// The issuer's clock, from the header `Date`.
     pub fn date(&self) -> Option<SystemTime> {
         lifetime::http_date(self.headers.get(DATE)?.to_str().ok()?)
+    }
+}
+
+/// Whether a body cannot have a token. A gateway can answer with a page of its own or cut the JSON
+/// short, after the issuer has replaced the refresh token.
+fn is_garbled(body: &[u8]) -> bool {
+    match body.trim_ascii_start().first() {
+        None | Some(b'<') => true,
+        Some(b'{') => !serde_json::from_slice::<BTreeMap<String, IgnoredAny>>(body)
+            .is_ok_and(|fields| !fields.is_empty()),
+        Some(_) => false,
     }
 }
 
