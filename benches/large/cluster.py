@@ -110,10 +110,11 @@ class Cluster:
         gateways = ",".join(urls)
         return self.variables | ({"EVERMINT_GATEWAY": gateways} if gateways else {})
 
-    def spawn_client(self, name: str, words: list[str]) -> subprocess.Popen[bytes]:
-        """Starts a command of the program that keeps running. The caller has to end it."""
+    def spawn_client(self, name: str, words: list[str], program: Path | None = None) -> subprocess.Popen[bytes]:
+        """Starts a command that keeps running. The caller has to end it."""
         with (self.directory / f"{name}.log").open("a") as log:
-            return subprocess.Popen([self.program, *words], cwd=self.directory, env=self.client_variables(), stdout=log, stderr=log)
+            command: list[str | Path] = [program or self.program, *words]
+            return subprocess.Popen(command, cwd=self.directory, env=self.client_variables(), stdout=log, stderr=log)
 
     def serving(self) -> list[Replica]:
         return [replica for replica in self.replicas if replica.is_serving]

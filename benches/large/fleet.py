@@ -7,6 +7,7 @@ import subprocess
 import time
 from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
+from pathlib import Path
 from typing import TypeVar
 
 from . import identity
@@ -95,14 +96,15 @@ class Fleet:
         await in_parallel(add, range(count))
         return numbers
 
-    async def restart_agents(self) -> None:
+    async def restart_agents(self, first_program: Path | None = None) -> None:
         self.close()
         self.agents = []
         for number in range(AGENTS):
             port = FIRST_AGENT_PORT + 10 * number
             command = f"""agent serve --all-sandboxes --listen 127.0.0.1:{port} --local-listen 127.0.0.1:{port + 1}
                 --ca-file evermint-agent/ca.pem --state-dir agent-{number} --identity-token-file {self.issuer.token_file.name}"""
-            self.agents.append(self.cluster.spawn_client(f"agent-{number}", command.split()))
+            program = first_program if number == 0 else None
+            self.agents.append(self.cluster.spawn_client(f"agent-{number}", command.split(), program))
             await wait_for(f"agent {number}", partial(request, port + 1, "/readyz"))
 
     async def call(self, number: int) -> bool:
@@ -123,6 +125,16 @@ class Fleet:
             figures["longest call, seconds"] = max(figures["longest call, seconds"], time.monotonic() - began)
 
         await in_parallel(call, numbers)
+        return figures
+
+    async def call_during(self, work: Awaitable[None]) -> dict[str, float]:
+        """Lets each running sandbox call about once a second, until the work is done."""
+        figures, working = {"calls": 0.0, "failed calls": 0.0}, asyncio.ensure_future(work)
+        while not working.done():
+            figures["failed calls"] += (await self.call_each(self.secrets))["failed calls"]
+            figures["calls"] += len(self.secrets)
+            await asyncio.wait([working], timeout=1)
+        await working
         return figures
 
     async def seconds_to_cut_off(self) -> float:
