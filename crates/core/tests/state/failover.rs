@@ -1,6 +1,7 @@
 //! A credential moves to the next replica when its owner cannot mint it.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use evermint_core::command::{
     AssignShards, Command, Done, PassCredential, RegisterReplica, RotateCredential,
@@ -128,6 +129,7 @@ fn between_two_rounds_a_retry_that_cannot_be_sent_leaves_the_next_one_to_another
 
         // A rotation is due immediately, so that the pause does not run out.
         let mut owners = Vec::from_iter((0..3).map(|_| {
+            w.now = w.now + Duration::from_secs(1);
             w.done(Command::RotateCredential(RotateCredential {
                 credential: token(),
             }));

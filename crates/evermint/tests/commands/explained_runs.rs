@@ -260,7 +260,7 @@ async fn a_refused_sandbox_ends_the_run_with_the_clusters_reason() {
     assert!(!refused.err.contains("waiting"), "{refused:#?}");
 
     env.run(&["sandbox", "calls", "nowhere"])
-        .fails_with(1, "no call is on record for sandbox");
+        .fails_with(1, "has no call on record since");
     env.stop().await;
 }
 

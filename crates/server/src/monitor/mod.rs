@@ -20,6 +20,7 @@ use std::time::{Duration, Instant};
 
 use evermint_core::id::Position;
 use evermint_core::port::StateView as _;
+use evermint_core::suggest;
 use evermint_metrics::total;
 use evermint_minter::HttpMinter;
 use evermint_proto::v1::ClusterCheck;
@@ -282,8 +283,10 @@ fn lost_grants(issuers: &[String]) -> ClusterCheck {
                 issuers.join(", ")
             )
         }),
-        "have the issuer repaired; `evermint connector connections NAME --problems` lists the users \
-         who have to log in again",
+        &format!(
+            "have the issuer repaired; {} lists the users who have to log in again",
+            suggest!("connector connections NAME --problems")
+        ),
     )
 }
 

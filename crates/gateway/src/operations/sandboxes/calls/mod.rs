@@ -179,7 +179,7 @@ impl Operations {
             let seconds = i64::try_from(known_since / 1_000).unwrap_or_default();
             let since = jiff::Timestamp::from_second(seconds).unwrap_or_default();
             let text = format!(
-                "no call is on record for sandbox {name} since {since}, and it does not exist now; any \
+                "sandbox {name} does not exist, and has no call on record since {since}; any \
                  earlier calls were dropped by a restart or to free memory"
             );
             return Err(error::new(Reason::NotFound, text));
