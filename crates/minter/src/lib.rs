@@ -55,6 +55,8 @@ pub use http::web::{WebClient, WebError};
 pub use identity::cluster_keys::{ClusterKey, ClusterKeyError, ClusterKeys};
 pub use identity::host::request::HostRequest;
 pub use identity::host::variables::HostVariables;
+// The replica simulation puts these in front of its own issuer.
+pub use limits::issuer_limiter::{IssuerLimiter, IssuerLimiters, IssuerPermit};
 pub use login::browser::BrowserLogin;
 pub use login::device::{DeviceLogin, LoginGrant};
 pub use login::discovery::Discovered;

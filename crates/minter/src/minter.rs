@@ -18,7 +18,7 @@ use evermint_core::port::{FinishedLogin, Minter, Prober};
 use evermint_core::port::{NewClient, Registration};
 use evermint_core::profile::login::ConnectionValue;
 use evermint_core::secret::Secret;
-use evermint_core::strategy::{ReplayPolicy, Strategy};
+use evermint_core::strategy::Strategy;
 use futures::future::BoxFuture;
 
 use crate::config::Config;
@@ -26,7 +26,6 @@ use crate::context::{MintContext, Setup};
 use crate::failure::redact::Redactor;
 use crate::http::transport::NoAnswer;
 use crate::limits::issuer_limiter::IssuerLimiter;
-use crate::limits::queue::Urgency;
 use crate::material::{FieldError, Material, MaterialError};
 use crate::narrow;
 use crate::oauth::dialect;
@@ -182,36 +181,8 @@ fn check_scope(scope: &str) -> Result<(), MaterialError> {
 #[async_trait]
 impl Minter for HttpMinter {
     fn admit(&self, mint: DueMint<'_>) -> BoxFuture<'static, Admission> {
-        let limiter = self.limiter(mint);
-
-        // A first mint does not wait for an issuer that is down, so that its failure is reported
-        // immediately.
-        let fails_now =
-            |limiter: &Arc<IssuerLimiter>| mint.is_first && limiter.is_down(mint.requester);
-
-        // A person is waiting for this mint, so an open circuit breaker allows its next probe now.
-        if let Some(limiter) = &limiter
-            && (mint.is_attended || (mint.is_first && !fails_now(limiter)))
-        {
-            limiter.expedite(Some(mint.requester));
-        }
-
-        match limiter.filter(|limiter| !fails_now(limiter)) {
-            Some(limiter) => {
-                let urgency = Urgency {
-                    priority: mint.priority,
-                    needed_by: mint.needed_by,
-                };
-                let requester = mint.requester.clone();
-                let is_timed =
-                    mint.is_attended || matches!(mint.config.replay, ReplayPolicy::Grace(_));
-                Box::pin(async move {
-                    if requester.is_suspect && !is_timed {
-                        limiter.leave_probes_to_others(&requester).await;
-                    }
-                    Box::new(limiter.admit(requester, urgency).await) as Admission
-                })
-            }
+        match self.limiter(mint) {
+            Some(limiter) => limiter.admit_due(mint),
             // The mint itself sends no request, or fails with the reason.
             None => Box::pin(ready(Box::new(()) as Admission)),
         }

@@ -19,13 +19,16 @@
 
 use std::collections::HashMap;
 use std::convert::Infallible;
+use std::future::ready;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use evermint_core::mint::{Admission, Outage};
+use evermint_core::mint::{Admission, DueMint, Outage};
 use evermint_core::priority::Priority;
 use evermint_core::requester::Requester;
+use evermint_core::strategy::ReplayPolicy;
 use evermint_core::time::millis;
+use futures::future::BoxFuture;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
@@ -43,7 +46,7 @@ const ISSUERS_MAX: usize = 1024;
 
 /// The limiters of all issuers, by host and port.
 #[derive(Debug)]
-pub(crate) struct IssuerLimiters {
+pub struct IssuerLimiters {
     limits: IssuerLimits,
     limiters: Mutex<HashMap<String, Arc<IssuerLimiter>>>,
 }
@@ -56,7 +59,8 @@ struct IssuerLimits {
 }
 
 impl IssuerLimiters {
-    pub(crate) fn new(config: &Config) -> Self {
+    /// Applies the limits of `config` to each issuer.
+    pub fn new(config: &Config) -> Self {
         Self {
             limits: IssuerLimits {
                 concurrency: config.concurrency,
@@ -89,7 +93,7 @@ impl IssuerLimiters {
     }
 
     /// The limiter of one issuer.
-    pub(crate) fn for_issuer(&self, authority: &str) -> Arc<IssuerLimiter> {
+    pub fn for_issuer(&self, authority: &str) -> Arc<IssuerLimiter> {
         let mut limiters = locked(&self.limiters);
         if limiters.len() >= ISSUERS_MAX && !limiters.contains_key(authority) {
             limiters.retain(|_, limiter| {
@@ -123,7 +127,7 @@ const YIELD_MAX: Duration = Duration::from_secs(600);
 
 /// Limits the requests to one issuer.
 #[derive(Debug)]
-pub(crate) struct IssuerLimiter {
+pub struct IssuerLimiter {
     issuer: String,
     /// Orders the mints that wait. Only its head competes for a slot.
     queue: Arc<UrgencyQueue>,
@@ -180,6 +184,35 @@ impl IssuerLimiter {
         }
     }
 
+    /// Does the work of [`Minter::admit`](evermint_core::port::Minter::admit). The admission is an
+    /// [`IssuerPermit`], unless the mint is to fail now.
+    pub fn admit_due(self: Arc<Self>, mint: DueMint<'_>) -> BoxFuture<'static, Admission> {
+        // A first mint does not wait for an issuer that is down, so that its failure is reported
+        // immediately.
+        let fails_now = mint.is_first && self.is_down(mint.requester);
+
+        // A person is waiting for this mint, so an open circuit breaker allows its next probe now.
+        if mint.is_attended || (mint.is_first && !fails_now) {
+            self.expedite(Some(mint.requester));
+        }
+        if fails_now {
+            return Box::pin(ready(Box::new(()) as Admission));
+        }
+
+        let urgency = Urgency {
+            priority: mint.priority,
+            needed_by: mint.needed_by,
+        };
+        let requester = mint.requester.clone();
+        let is_timed = mint.is_attended || matches!(mint.config.replay, ReplayPolicy::Grace(_));
+        Box::pin(async move {
+            if requester.is_suspect && !is_timed {
+                self.leave_probes_to_others(&requester).await;
+            }
+            Box::new(self.admit(requester, urgency).await) as Admission
+        })
+    }
+
     /// Waits until a request is admitted, without a time limit. While the issuer does not answer,
     /// only one mint at a time tests it, and the others wait.
     pub(crate) async fn admit(
@@ -203,7 +236,7 @@ impl IssuerLimiter {
     }
 
     /// A place among the readers whom the rate limit can serve in time.
-    pub(crate) fn place_for_reader(&self, requester: &Requester) -> Option<Admission> {
+    pub fn place_for_reader(&self, requester: &Requester) -> Option<Admission> {
         Some(Box::new(self.readers.take(&requester.workspace)?))
     }
 
@@ -344,7 +377,7 @@ impl IssuerLimiter {
     }
 
     /// Waits until a circuit breaker of the requester is open, and describes the outage.
-    pub(crate) async fn outage(self: Arc<Self>, requester: Requester) -> Outage {
+    pub async fn outage(self: Arc<Self>, requester: Requester) -> Outage {
         let signal = if requester.is_suspect {
             &self.suspects_breaker_opened
         } else {
@@ -371,7 +404,7 @@ impl IssuerLimiter {
     }
 
     /// Lets the next request probe a failing issuer now, because a person is waiting for it.
-    pub(crate) fn expedite(&self, requester: Option<&Requester>) {
+    pub fn expedite(&self, requester: Option<&Requester>) {
         locked(&self.breakers).expedite(requester, Instant::now());
     }
 
@@ -487,7 +520,7 @@ impl Lane {
 
 /// An admitted request. Frees its slot when it is dropped.
 #[derive(Debug)]
-pub(crate) struct IssuerPermit {
+pub struct IssuerPermit {
     limiter: Arc<IssuerLimiter>,
     requester: Option<Requester>,
     /// The breakers for which this request is the probe; empty after the result was reported.
@@ -511,7 +544,7 @@ impl IssuerPermit {
     }
 
     /// The issuer has granted the request.
-    pub(crate) fn succeeded(self) {
+    pub fn succeeded(self) {
         if let Some(requester) = &self.requester {
             self.limiter.guards.succeeded(requester);
         }
@@ -519,7 +552,7 @@ impl IssuerPermit {
     }
 
     /// The issuer has refused the request. If a breaker stays open, the next mint probes it.
-    pub(crate) fn refused(self) {
+    pub fn refused(self) {
         if let Some(requester) = &self.requester {
             self.limiter.guards.refused(requester);
         }
@@ -564,7 +597,7 @@ impl IssuerPermit {
     }
 
     /// The issuer did not answer, or answered with a server error.
-    pub(crate) fn failed(mut self) {
+    pub fn failed(mut self) {
         if let Some(share) = &self.share {
             share.set_responded(false);
         }
