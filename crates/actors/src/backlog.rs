@@ -8,6 +8,7 @@ use std::ops::Bound::{Excluded, Unbounded};
 
 use evermint_core::id::{CredentialId, ProviderId};
 use evermint_core::time::UnixMs;
+use evermint_failpoint::{Defect, has_defect};
 
 /// Number of these mints of a connector that have an actor in one shard.
 const STARTED: usize = 4;
@@ -39,6 +40,11 @@ impl Backlog {
         due_at: UnixMs,
         id: CredentialId,
     ) {
+        let endpoint = if has_defect(Defect::TenantsShareLine) {
+            ""
+        } else {
+            endpoint
+        };
         let lane = self.0.entry(connector).or_default();
         let waiting = lane.waiting.entry(endpoint.to_owned()).or_default();
         waiting.insert((due_at, id));

@@ -121,7 +121,8 @@ async fn wait_for_round(app: &AppState, credential: &Credential, line: &OfferLin
     let failures = credential.failover.iter().flat_map(|f| &f.failed);
     let of_others = failures.filter(|(replica, _)| **replica != app.me.replica);
     let failed_at = of_others.map(|(_, attempt)| attempt.at).min();
-    let may_end_early = app.view.state().has(Feature::EarlyRounds);
+    let may_end_early =
+        app.view.state().has(Feature::EarlyRounds) && !has_defect(Defect::RoundsNeverEndEarly);
 
     let pause = credential.movable_from().since(app.view.now());
     match failed_at.filter(|_| may_end_early) {

@@ -47,6 +47,10 @@ pub enum Defect {
     IgnoresReaders,
     /// Waiting credentials are passed on although no replica can mint.
     OffersWithoutEvidence,
+    /// The overdue keep-alives of all tenants of a connector wait in one line.
+    TenantsShareLine,
+    /// A credential that has failed on each replica stays where it is, although mints have resumed.
+    RoundsNeverEndEarly,
     /// After three cut streams, a client polls slowly for minutes, whenever its tokens expire.
     PollsSlowly,
     /// A client keeps its stream from a replica that has no leader.

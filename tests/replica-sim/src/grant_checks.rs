@@ -151,11 +151,12 @@ fn broken_promise(issuers: &IssuerState, complaint: &Complaint) -> Option<(&'sta
 
     match complaint.kind {
         ComplaintKind::Overlap => Some(("G2", format!("two requests for grant {grant} overlap"))),
-        // The one permitted case is the retry of a mint in doubt, whose response never reached the
-        // log.
+        // The retry of a mint in doubt, whose response never reached the log.
         ComplaintKind::SpentToken if later.is_announced_retry && earlier.committed_in.is_none() => {
             None
         }
+        // A server error is retried, because the token is usually unspent.
+        ComplaintKind::SpentToken if earlier.is_error_untrue => None,
         ComplaintKind::SpentToken => {
             Some(("G5", format!("a spent token of grant {grant} was sent")))
         }

@@ -47,6 +47,10 @@ pub struct IssuerState {
     pub blocked: BTreeMap<(usize, &'static str), u64>,
     /// How the issuer refuses the valid material of a grant, and until when.
     pub refusals: BTreeMap<ProviderId, (FailureClass, u64)>,
+    /// What is wrong with each token endpoint.
+    pub troubles: BTreeMap<&'static str, Trouble>,
+    /// The settings of each replica's [limiter](crate::limits); `None` while there is no limit.
+    pub limits: Option<evermint_minter::Config>,
     /// All requests that have arrived.
     pub requests: BTreeMap<TicketId, Request>,
     /// The requests that may have broken a guarantee, and have not been judged yet.
@@ -56,6 +60,14 @@ pub struct IssuerState {
     newest: BTreeMap<CredentialId, (TicketId, u64)>,
     /// The request whose token is returned once more for [`CACHED_SCOPE`].
     cached: BTreeMap<ProviderId, TicketId>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub enum Trouble {
+    /// It responds with 503, and uses up nothing.
+    Unavailable,
+    /// It issues tokens, but this percentage of them is replaced by a failure of this class.
+    LosesResponses(u32, FailureClass),
 }
 
 /// One request to an issuer, and what became of it.
@@ -72,6 +84,10 @@ pub struct Request {
     pub is_announced_retry: bool,
     /// Whether the issuer has returned a new refresh token.
     pub has_rotated: bool,
+    /// Whether the sender has got a server error in place of the issuer's token.
+    pub is_error_untrue: bool,
+    /// Whether the sender has got any failure in place of it.
+    pub is_response_lost: bool,
     /// When the sender first proposed to commit the response, if its disk was healthy until then.
     pub journalled_at: Option<u64>,
     /// The history in which the response was first seen committed.
@@ -147,7 +163,12 @@ impl IssuerState {
         };
         let lifetime = Duration::from_millis(TOKEN_LIFETIME_MS + extra_ms);
 
-        let response = self.check_material(order).map(|next_token| {
+        let trouble = self.troubles.get(order.config.token_url.as_str()).copied();
+        let checked = match trouble {
+            Some(Trouble::Unavailable) => Err(failure(FailureClass::Transient, "503")),
+            Some(Trouble::LosesResponses(..)) | None => self.check_material(order),
+        };
+        let mut response = checked.map(|next_token| {
             let token = self.access_token(order.ticket, &request);
             let mut minted = Minted::new(Secret::new(token.to_string()), Some(lifetime));
             if let Some(token) = next_token {
@@ -157,6 +178,15 @@ impl IssuerState {
             }
             minted
         });
+
+        if let Some(Trouble::LosesResponses(percent, class)) = trouble
+            && response.is_ok()
+            && rand::random_ratio(percent, 100)
+        {
+            request.is_response_lost = true;
+            request.is_error_untrue = class == FailureClass::Transient;
+            response = Err(failure(class, "the response is lost"));
+        }
         self.requests.insert(order.ticket, request);
         response
     }
@@ -373,6 +403,8 @@ impl Minter for IssuerClient {
             history: History::from_state(&state),
             is_announced_retry: refresh.is_some_and(|refresh| refresh.lost.is_some()),
             has_rotated: false,
+            is_error_untrue: false,
+            is_response_lost: false,
             journalled_at: None,
             committed_in: None,
         };

@@ -36,6 +36,20 @@ pub enum Mutant {
     LentRotationIsLost,
     /// A connector's change ends with the leader under which it has begun.
     BatchesEndWithLeader,
+    /// The limiter treats single-use refresh tokens like material that is safe to send again.
+    GrantsAreNotGuarded,
+    /// A refused grant counts as evidence that the issuer is healthy.
+    RefusalsAreSuccesses,
+    /// Each reader gets a place in the issuer's queue, however long that is.
+    EveryReaderIsQueued,
+    /// Tokens that are about to expire wait behind all readers.
+    ExpiringTokensWait,
+    /// Readers are served in the order of their arrival, even if they are about to leave.
+    OldestReaderIsFirst,
+    /// Credentials that have failed keep probing an outage, which lengthens their own backoff.
+    SuspectsProbe,
+    /// Readers wait in an outage, however long it has lasted.
+    OutagesNeverLast,
 }
 
 impl Mutant {
@@ -59,6 +73,15 @@ impl Mutant {
         (Self::RepeatedTokenIsRenewed, 0),
         (Self::LentRotationIsLost, 0),
         (Self::BatchesEndWithLeader, 18),
+        (Self::Replica(Defect::RoundsNeverEndEarly), 234),
+        (Self::Replica(Defect::TenantsShareLine), 74),
+        (Self::GrantsAreNotGuarded, 42),
+        (Self::RefusalsAreSuccesses, 42),
+        (Self::EveryReaderIsQueued, 178),
+        (Self::ExpiringTokensWait, 178),
+        (Self::OldestReaderIsFirst, 178),
+        (Self::SuspectsProbe, 210),
+        (Self::OutagesNeverLast, 210),
     ];
 
     pub fn named(name: &str) -> Self {
@@ -88,7 +111,16 @@ impl Mutant {
             Self::Replica(Defect::TrustsClockJumps) => &["G26"],
             Self::Replica(Defect::NoJournal) | Self::JournalIsNotSynced => &["journal"],
             Self::Replica(Defect::NoTicketFencing) => &["G2"],
-            Self::FailuresNeverMove | Self::WaitingNeverMoves => &["failover"],
+            Self::FailuresNeverMove
+            | Self::WaitingNeverMoves
+            | Self::ExpiringTokensWait
+            | Self::Replica(Defect::RoundsNeverEndEarly) => &["failover"],
+            Self::Replica(Defect::TenantsShareLine) => &["tenants"],
+            Self::GrantsAreNotGuarded | Self::RefusalsAreSuccesses => &["grants"],
+            Self::EveryReaderIsQueued
+            | Self::OldestReaderIsFirst
+            | Self::SuspectsProbe
+            | Self::OutagesNeverLast => &["readers"],
             Self::Replica(Defect::ResultsNeedOwnRaft) | Self::LateResponsesAreRefused => {
                 &["survival"]
             }

@@ -17,6 +17,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use crate::disk::SLED;
 use crate::host::{Host, HostClock, TICK_MS, now};
 use crate::issuer::{IssuerClient, Issuers};
+use crate::limits::LimitedClient;
 use crate::mutant::{ActorProposer, Mutant};
 use crate::network::{PORT, address};
 
@@ -30,6 +31,7 @@ pub struct Deployment {
     /// The machine whose peer address a process advertises in place of its own.
     pub copies_address_of: Option<usize>,
     pub log_bytes: u64,
+    pub backoff_cap_ms: u64,
     pub issuers: Arc<Issuers>,
     pub mutant: Option<Mutant>,
 }
@@ -166,6 +168,7 @@ async fn serve(
     let node = Node::start(config).await.map_err(|e| e.to_string())?;
     shared.node.get_or_init(|| node.clone());
 
+    let client = IssuerClient::new(Arc::clone(&deployment.issuers), host, node.clone());
     let actors = evermint_actors::Config {
         proposer: Arc::new(ActorProposer {
             node: node.clone(),
@@ -174,7 +177,11 @@ async fn serve(
             mutant: deployment.mutant,
         }),
         view: Arc::new(node.clone()),
-        minter: Arc::new(IssuerClient::new(deployment.issuers, host, node.clone())),
+        minter: Arc::new(LimitedClient::new(
+            client,
+            deployment.issuers,
+            deployment.mutant,
+        )),
         keyring,
         clock: Arc::new(HostClock(host)),
         journal_dir: data_dir.join("journal"),
@@ -216,7 +223,7 @@ fn config(host: &'static Host, deployment: &Deployment) -> Config {
             ticket_ttl_ms: TICKET_TTL_MS,
             ticket_margin_ms: 2_000,
             doubt_wait_ms: 5_000,
-            backoff_cap_ms: 10_000,
+            backoff_cap_ms: deployment.backoff_cap_ms,
             ..Settings::default()
         },
         data_key: DataKeyId(1),

@@ -4,6 +4,8 @@
 //! rarely leaves the cluster healthy enough for the checks of failover and progress. Some seeds
 //! therefore concentrate on one family of faults.
 
+use std::ops::Range;
+
 use evermint_core::connector::BATCH_MAX;
 use evermint_core::port::StateView as _;
 use evermint_replica::Node;
@@ -17,12 +19,12 @@ use crate::host::{TICK_MS, note, now};
 use crate::issuer::Request;
 use crate::network::Cut;
 use crate::process::{Process, TICKET_TTL_MS};
-use crate::users;
+use crate::users::{self, User};
 use crate::workload::{GRACE_MS, GRANT_WITH_GRACE};
 use crate::world::{FAULTS_END_MS, Machine, World};
 
 /// By this time, all replicas have joined and vote.
-const GROWN_AT_MS: u64 = 12_000;
+pub const GROWN_AT_MS: u64 = 12_000;
 
 /// How soon after a lost request a majority has to work again, for a retry in the grace period.
 /// No retry starts in the last fifth of that period. On the slowest network, the two tickets and
@@ -46,6 +48,11 @@ pub enum Scenario {
     CopiedAddress,
     OutageWithBacklog,
     CrashInBatchedChange,
+    LostResponses,
+    Overload,
+    FailingTenant,
+    LastingOutage,
+    OutageOfManyRounds,
     Mixed,
 }
 
@@ -61,9 +68,14 @@ impl Scenario {
             17 => Self::DiskErrorInMint,
             25 => Self::LateReturn,
             27 => Self::RestoredMajority,
-            // These two take much longer, because each check reads all users.
+            // These take much longer, because each check reads all users.
             10 if seed % 128 < 32 => Self::OutageWithBacklog,
             18 if seed % 128 < 32 => Self::CrashInBatchedChange,
+            10 if seed % 128 < 64 => Self::LostResponses,
+            18 if seed % 128 < 64 => Self::Overload,
+            10 if seed % 128 < 96 => Self::FailingTenant,
+            18 if seed % 128 < 96 => Self::LastingOutage,
+            10 => Self::OutageOfManyRounds,
             _ => Self::Mixed,
         }
     }
@@ -83,25 +95,42 @@ impl World {
             Scenario::LateReturn => self.suffer_late_return(),
             Scenario::CopiedAddress => self.suffer_copied_address(),
             Scenario::OutageWithBacklog => self.suffer_outage_with_backlog(),
+            Scenario::OutageOfManyRounds => self.suffer_outage_of_many_rounds(),
             Scenario::CrashInBatchedChange => self.suffer_crash_in_batched_change(),
+            Scenario::LostResponses => self.suffer_lost_responses(),
+            Scenario::Overload => self.suffer_overload(),
+            Scenario::FailingTenant => self.suffer_failing_tenant(),
+            Scenario::LastingOutage => self.suffer_lasting_outage(),
             Scenario::Mixed => self.suffer_random_faults(),
         }
     }
 
-    /// More users than there are scouts wait for an issuer that no replica reaches. One replica still
-    /// cannot reach it afterwards, so the others have to mint its users.
+    /// More users wait than there are scouts.
     fn suffer_outage_with_backlog(&mut self) {
-        self.import_users(BACKLOG);
+        self.import_users(vec![User::idle(users::ISSUER); BACKLOG]);
+        self.suffer_outage(4_000..8_000);
+    }
+
+    /// All users are scouts, and the pause between their rounds grows beyond the time of the check.
+    fn suffer_outage_of_many_rounds(&mut self) {
+        self.import_users(vec![User::idle(users::ISSUER); 30]);
+        self.faults_end_at = 140_000;
+        self.suffer_outage(100_000..105_000);
+    }
+
+    /// Users wait for an issuer that no replica reaches. One replica still cannot reach it
+    /// afterwards, so the others have to mint its users.
+    fn suffer_outage(&mut self, length_ms: Range<u64>) {
         let machines = self.machines_in_use();
         let still_blocked = *machines.choose(&mut self.rng).unwrap();
-        let returns_at = now() + self.rng.random_range(4_000..8_000);
+        let returns_at = now() + self.rng.random_range(length_ms);
 
         note(format!(
             "the users' issuer is down until {returns_at}, and for m{still_blocked} after that"
         ));
         for &index in &machines {
             let until = if index == still_blocked {
-                FAULTS_END_MS
+                self.faults_end_at
             } else {
                 returns_at
             };
@@ -109,7 +138,7 @@ impl World {
             blocked.insert((index, users::ISSUER), until);
         }
         self.process_of(still_blocked).call(users::read_all);
-        self.run_until(FAULTS_END_MS);
+        self.run_until(self.faults_end_at);
 
         let waiting = users::count_unminted(&self.checks.newest());
         if waiting > 0 {
@@ -119,7 +148,7 @@ impl World {
 
     /// The leader is killed after the first batch of a connector's change, and stays away.
     fn suffer_crash_in_batched_change(&mut self) {
-        self.import_users(3 * BATCH_MAX + 1);
+        self.import_users(vec![User::idle(users::ISSUER); 3 * BATCH_MAX + 1]);
         let leader = self.leading_machine().unwrap();
         self.process_of(leader).call(users::shorten_keep_alive);
         let has_begun = |world: &Self| !world.checks.newest().meta.reschedules.is_empty();
@@ -143,11 +172,11 @@ impl World {
         }
     }
 
-    fn import_users(&mut self, count: usize) {
+    pub fn import_users(&mut self, users: Vec<User>) {
         self.run_until(GROWN_AT_MS);
-        let kek = self.deployment.kek.clone();
+        let (kek, count) = (self.deployment.kek.clone(), users.len());
         self.process_of(0)
-            .call(|node| users::set_up(node, kek, count));
+            .call(|node| users::set_up(node, kek, users));
 
         let has_all = |node: &Node| node.state().connection_credentials().count() == count;
         let is_done = |world: &Self| world.machines.iter().filter_map(Machine::node).all(has_all);
@@ -155,7 +184,7 @@ impl World {
             .expect("the import ends");
     }
 
-    fn process_of(&self, machine: usize) -> &Process {
+    pub fn process_of(&self, machine: usize) -> &Process {
         self.machines[machine].process.as_ref().unwrap()
     }
 
@@ -377,7 +406,7 @@ impl World {
         }
     }
 
-    fn run_until(&mut self, time: u64) {
+    pub fn run_until(&mut self, time: u64) {
         while now() < time {
             self.call_api();
             self.tick();

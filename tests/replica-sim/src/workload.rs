@@ -70,35 +70,8 @@ pub async fn set_up(node: Node, kek: Kek) {
     keyring.follow(&node.state()).unwrap();
 
     for (n, replay) in CREDENTIALS.into_iter().enumerate() {
-        let id = CredentialId {
-            provider: ProviderId(n as u128),
-            key: key(ProviderId(n as u128)),
-        };
-        let secret = if replay.is_some() {
-            REFRESH_TOKEN
-        } else {
-            "client_secret"
-        };
-        let mut config = RefreshConfig::new(strategy(id.provider), ISSUERS[usize::from(n == 0)]);
-        config.replay = replay.unwrap_or_default();
-        config.timing.refresh_before_ms = Some(TOKEN_LIFETIME_MS / 2);
-        let sealed = keyring
-            .seal(&Context::material(&id, secret), &Secret::new("0"))
-            .unwrap();
-
-        let mut create = provider(id.provider);
-        create.refreshes.insert(
-            id.key,
-            NewRefresh {
-                config,
-                material: BTreeMap::from([(secret.to_owned(), sealed)]),
-            },
-        );
-        node.propose(Command::CreateProvider(create))
-            .await
-            .unwrap()
-            .outcome
-            .unwrap();
+        let issuer = ISSUERS[usize::from(n == 0)];
+        register(&node, &keyring, ProviderId(n as u128), issuer, replay).await;
     }
 
     let sandbox = Command::CreateSandbox(CreateSandbox {
@@ -106,6 +79,44 @@ pub async fn set_up(node: Node, kek: Kek) {
         ..CreateSandbox::new(SANDBOX, Name::new("task").unwrap())
     });
     node.propose(sandbox).await.unwrap().outcome.unwrap();
+}
+
+/// Registers a provider with a refresh token that has this replay policy, or with a client secret.
+pub async fn register(
+    node: &Node,
+    keyring: &Keyring,
+    provider_id: ProviderId,
+    issuer: &str,
+    replay: Option<ReplayPolicy>,
+) {
+    let id = CredentialId {
+        provider: provider_id,
+        key: key(provider_id),
+    };
+    let (strategy, secret) = match replay {
+        Some(_) => (Strategy::OAuth2RefreshToken, REFRESH_TOKEN),
+        None => (Strategy::OAuth2ClientCredentials, "client_secret"),
+    };
+    let mut config = RefreshConfig::new(strategy, issuer);
+    config.replay = replay.unwrap_or_default();
+    config.timing.refresh_before_ms = Some(TOKEN_LIFETIME_MS / 2);
+    let sealed = keyring
+        .seal(&Context::material(&id, secret), &Secret::new("0"))
+        .unwrap();
+
+    let mut create = provider(provider_id);
+    create.refreshes.insert(
+        id.key,
+        NewRefresh {
+            config,
+            material: BTreeMap::from([(secret.to_owned(), sealed)]),
+        },
+    );
+    node.propose(Command::CreateProvider(create))
+        .await
+        .unwrap()
+        .outcome
+        .unwrap();
 }
 
 /// Does what a gateway does when every credential is read: it brings retries forward.

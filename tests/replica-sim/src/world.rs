@@ -21,10 +21,11 @@ use crate::mutant::Mutant;
 use crate::narrowing;
 use crate::network::{Network, address};
 use crate::process::{Deployment, Exit, Process};
+use crate::scenarios::Scenario;
 use crate::system;
 use crate::workload::{self, Observed};
 
-/// No fault lasts beyond this time.
+/// No fault lasts beyond this time, except in a scenario that moves [`World::faults_end_at`].
 pub const FAULTS_END_MS: u64 = 42_000;
 
 /// The longest recovery: a connection times out (10 s), a replaced disk joins (10 s), and an owner
@@ -57,6 +58,8 @@ pub struct World {
     /// Whether [`Fault::PowerCutInMint`](crate::faults::Fault::PowerCutInMint) is waiting for its
     /// moment.
     pub cuts_power_in_mint: bool,
+    /// The time from which the cluster has to recover.
+    pub faults_end_at: u64,
 }
 
 pub struct Machine {
@@ -152,6 +155,11 @@ impl World {
             peers: (0..=size).map(address).collect(),
             // With the short log, a replica that was away needs a snapshot.
             log_bytes: *[6_000, u64::MAX].choose(&mut rng).unwrap(),
+            // Only with long pauses does it matter which mints have probed an outage.
+            backoff_cap_ms: match Scenario::for_seed(seed) {
+                Scenario::LastingOutage if size >= 3 => 30_000,
+                _ => 10_000,
+            },
             // Requests to a metadata server have no circuit breaker.
             issuers: Arc::new(Issuers::new(*[1, 2, u32::MAX].choose(&mut rng).unwrap())),
             mutant,
@@ -168,6 +176,7 @@ impl World {
             spares_a_majority: rng.random_ratio(2, 3),
             has_readers: rng.random(),
             cuts_power_in_mint: false,
+            faults_end_at: FAULTS_END_MS,
             rng,
             machines,
             deployment,
@@ -237,7 +246,7 @@ impl World {
             let Err(problem) = self.check_recovered() else {
                 return;
             };
-            let waited = now() - FAULTS_END_MS;
+            let waited = now() - self.faults_end_at;
             if waited >= AFTERMATH_MS && self.checks.excuses.excuse_outage("liveness") {
                 return;
             }

@@ -1,0 +1,160 @@
+//! Puts the real limiter of the `minter` crate in front of one issuer: its queues, rate limit, circuit
+//! breakers and guards. The other issuers keep the simple breaker of [`IssuerClient`].
+
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use evermint_core::mint::{
+    Admission, DueMint, Failure, FailureClass, MintOrder, Minted, Outage, RevokeOrder,
+};
+use evermint_core::port::Minter;
+use evermint_core::priority::Priority;
+use evermint_core::strategy::ReplayPolicy;
+use evermint_core::time::UnixMs;
+use evermint_minter::{IssuerLimiter, IssuerLimiters, IssuerPermit};
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use tokio::time::sleep;
+
+use crate::issuer::{IssuerClient, Issuers};
+use crate::mutant::Mutant;
+use crate::workload::GRACE_MS;
+
+const HOST: &str = "limited.example";
+
+/// The token endpoints of the issuer.
+pub const TENANTS: [&str; 2] = [
+    "https://limited.example/a/token",
+    "https://limited.example/b/token",
+];
+
+pub struct LimitedClient {
+    client: IssuerClient,
+    issuers: Arc<Issuers>,
+    limiter: OnceLock<Arc<IssuerLimiter>>,
+    mutant: Option<Mutant>,
+}
+
+impl LimitedClient {
+    pub fn new(client: IssuerClient, issuers: Arc<Issuers>, mutant: Option<Mutant>) -> Self {
+        Self {
+            client,
+            issuers,
+            limiter: OnceLock::new(),
+            mutant,
+        }
+    }
+
+    fn limiter(&self, mint: DueMint<'_>) -> Option<Arc<IssuerLimiter>> {
+        if !TENANTS.contains(&mint.config.token_url.as_str()) {
+            return None;
+        }
+        let config = self.issuers.lock().limits.clone()?;
+        let create = || IssuerLimiters::new(&config).for_issuer(HOST);
+        Some(Arc::clone(self.limiter.get_or_init(create)))
+    }
+
+    /// The mint's place in the queue, which two mutants falsify.
+    fn urgency(&self, mint: DueMint<'_>) -> (Priority, UnixMs) {
+        match (self.mutant, mint.priority) {
+            (Some(Mutant::ExpiringTokensWait), Priority::Scheduled) => (mint.priority, UnixMs(0)),
+            (Some(Mutant::OldestReaderIsFirst), Priority::Awaited) => (
+                Priority::Scheduled,
+                mint.needed_by + Duration::from_secs(3_600),
+            ),
+            _ => (mint.priority, mint.needed_by),
+        }
+    }
+
+    /// Tells the limiter about a response, as the HTTP minter does.
+    fn report(&self, permit: IssuerPermit, result: &Result<Minted, Failure>) {
+        match result.as_ref().map_err(|failure| failure.class) {
+            Ok(_) => permit.succeeded(),
+            Err(FailureClass::Unsent) => {}
+            Err(FailureClass::Transient | FailureClass::Unclear) => permit.failed(),
+            Err(_) if self.mutant == Some(Mutant::RefusalsAreSuccesses) => permit.succeeded(),
+            Err(_) => permit.refused(),
+        }
+    }
+}
+
+#[async_trait]
+impl Minter for LimitedClient {
+    fn admit(&self, mint: DueMint<'_>) -> BoxFuture<'static, Admission> {
+        let Some(limiter) = self.limiter(mint) else {
+            return self.client.admit(mint);
+        };
+
+        let mut requester = mint.requester.clone();
+        requester.risks_grant &= self.mutant != Some(Mutant::GrantsAreNotGuarded);
+        let mut config = mint.config.clone();
+        if self.mutant == Some(Mutant::SuspectsProbe) {
+            // A retry that has to fit into a grace period never waits for other probes.
+            config.replay = ReplayPolicy::Grace(GRACE_MS);
+        }
+        let (priority, needed_by) = self.urgency(mint);
+        let admission = limiter.admit_due(DueMint {
+            requester: &requester,
+            config: &config,
+            priority,
+            needed_by,
+            ..mint
+        });
+
+        let issuers = Arc::clone(&self.issuers);
+        let limits_end = async move {
+            while issuers.lock().limits.is_some() {
+                sleep(Duration::from_secs(1)).await;
+            }
+        };
+        Box::pin(async {
+            tokio::select! {
+                biased;
+                admission = admission => admission,
+                () = limits_end => Box::new(()),
+            }
+        })
+    }
+
+    fn place_for_reader(&self, mint: DueMint<'_>) -> Option<Admission> {
+        match self.limiter(mint) {
+            Some(_) if self.mutant == Some(Mutant::EveryReaderIsQueued) => Some(Box::new(())),
+            Some(limiter) => limiter.place_for_reader(mint.requester),
+            None => self.client.place_for_reader(mint),
+        }
+    }
+
+    fn outage(&self, mint: DueMint<'_>) -> BoxFuture<'static, Outage> {
+        let Some(limiter) = self.limiter(mint) else {
+            return self.client.outage(mint);
+        };
+        let may_last = self.mutant != Some(Mutant::OutagesNeverLast);
+        let outage = limiter.outage(mint.requester.clone());
+        Box::pin(outage.map(move |outage| Outage {
+            is_lasting: outage.is_lasting && may_last,
+            ..outage
+        }))
+    }
+
+    fn probe_now(&self, mint: DueMint<'_>) {
+        match self.limiter(mint) {
+            Some(limiter) => limiter.expedite(Some(mint.requester)),
+            None => self.client.probe_now(mint),
+        }
+    }
+
+    async fn mint(&self, order: MintOrder) -> Result<Minted, Failure> {
+        let admission = order.deadline.admission();
+        let permit = admission.and_then(|admission| admission.downcast::<IssuerPermit>().ok());
+        let result = self.client.mint(order).await;
+        if let Some(permit) = permit {
+            self.report(*permit, &result);
+        }
+        result
+    }
+
+    async fn revoke(&self, order: RevokeOrder) -> Result<(), Failure> {
+        self.client.revoke(order).await
+    }
+}
