@@ -70,7 +70,19 @@ impl World {
         // The limiter has to resume by itself, so it stays.
         self.end_trouble();
         self.run_until(now() + KEEP_ALIVES_PAUSE_MS);
+        self.run_while_backlog_shrinks();
         self.faults_end_at = now();
+    }
+
+    /// On the slowest network, four mints at a time take longer than any other recovery.
+    fn run_while_backlog_shrinks(&mut self) {
+        loop {
+            let before = users::count_unminted(&self.checks.newest());
+            self.run_until(now() + 5_000);
+            if users::count_unminted(&self.checks.newest()) >= before {
+                return;
+            }
+        }
     }
 
     /// Users return faster than the rate limit allows, which admits one mint at a time. The check of

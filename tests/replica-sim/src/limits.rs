@@ -71,7 +71,7 @@ impl LimitedClient {
     fn report(&self, permit: IssuerPermit, result: &Result<Minted, Failure>) {
         match result.as_ref().map_err(|failure| failure.class) {
             Ok(_) => permit.succeeded(),
-            Err(FailureClass::Unsent) => {}
+            Err(FailureClass::Unsent) => permit.failed_to_connect(),
             Err(FailureClass::Transient | FailureClass::Unclear) => permit.failed(),
             Err(_) if self.mutant == Some(Mutant::RefusalsAreSuccesses) => permit.succeeded(),
             Err(_) => permit.refused(),

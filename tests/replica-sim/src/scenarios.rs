@@ -17,6 +17,7 @@ use crate::disk::Crash;
 use crate::faults::Fault;
 use crate::host::{TICK_MS, note, now};
 use crate::issuer::Request;
+use crate::limits::TENANTS;
 use crate::network::Cut;
 use crate::process::{Process, TICKET_TTL_MS};
 use crate::users::{self, User};
@@ -108,19 +109,20 @@ impl World {
     /// More users wait than there are scouts.
     fn suffer_outage_with_backlog(&mut self) {
         self.import_users(vec![User::idle(users::ISSUER); BACKLOG]);
-        self.suffer_outage(4_000..8_000);
+        self.suffer_outage(users::ISSUER, 4_000..8_000);
     }
 
     /// All users are scouts, and the pause between their rounds grows beyond the time of the check.
     fn suffer_outage_of_many_rounds(&mut self) {
-        self.import_users(vec![User::idle(users::ISSUER); 30]);
+        self.deployment.issuers.lock().limits = Some(evermint_minter::Config::default());
+        self.import_users(vec![User::idle(TENANTS[0]); 30]);
         self.faults_end_at = 140_000;
-        self.suffer_outage(100_000..105_000);
+        self.suffer_outage(TENANTS[0], 100_000..105_000);
     }
 
     /// Users wait for an issuer that no replica reaches. One replica still cannot reach it
     /// afterwards, so the others have to mint its users.
-    fn suffer_outage(&mut self, length_ms: Range<u64>) {
+    fn suffer_outage(&mut self, issuer: &'static str, length_ms: Range<u64>) {
         let machines = self.machines_in_use();
         let still_blocked = *machines.choose(&mut self.rng).unwrap();
         let returns_at = now() + self.rng.random_range(length_ms);
@@ -135,7 +137,7 @@ impl World {
                 returns_at
             };
             let blocked = &mut self.deployment.issuers.lock().blocked;
-            blocked.insert((index, users::ISSUER), until);
+            blocked.insert((index, issuer), until);
         }
         self.process_of(still_blocked).call(users::read_all);
         self.run_until(self.faults_end_at);

@@ -10,7 +10,7 @@ use evermint_core::command::{
     UpdateConnector,
 };
 use evermint_core::connector::{BATCH_MAX, Connector};
-use evermint_core::credential::RefreshConfig;
+use evermint_core::credential::{Credential, RefreshConfig};
 use evermint_core::id::{CredentialId, ProviderId};
 use evermint_core::port::{Proposer as _, StateView as _};
 use evermint_core::priority::READER_WAIT;
@@ -142,13 +142,13 @@ pub async fn set_up(node: Node, kek: Kek, users: Vec<User>) {
 /// Does what a gateway does while a reader waits for each user's token.
 pub async fn read_all(node: Node) {
     let state = node.state();
-    let demands = state.connection_credentials().map(|connection| {
+    let demand = |connection: &Arc<Credential>| {
         node.propose(Command::MintOnDemand(MintOnDemand {
             credential: connection.id.clone(),
             generation: connection.generation,
         }))
-    });
-    join_all(demands).await;
+    };
+    join_all(state.connection_credentials().map(demand)).await;
 
     while count_unminted(&node.state()) > 0 {
         for connection in node.state().connection_credentials() {
@@ -156,6 +156,11 @@ pub async fn read_all(node: Node) {
                 node.announce_reader(&connection.id);
             }
         }
+        let state = node.state();
+        let retries = state
+            .connection_credentials()
+            .filter(|c| c.value.is_none() && c.is_wanted_at(&state, node.now()));
+        join_all(retries.map(demand)).await;
         sleep(Duration::from_secs(1)).await;
     }
 }

@@ -591,7 +591,7 @@ impl IssuerPermit {
     }
 
     /// The request did not reach the issuer, so its content cannot be the cause.
-    pub(crate) fn failed_to_connect(mut self) {
+    pub fn failed_to_connect(mut self) {
         self.requester = None;
         self.failed();
     }
