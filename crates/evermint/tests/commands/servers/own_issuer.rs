@@ -117,10 +117,33 @@ async fn a_secret_that_follows_its_server_in_a_later_change_does_not_reach_the_v
     team.ok("provider update llm --config WATSONX_URL=https://proxy.example");
     team.0.write("file.yaml", &team.ok("export").out);
     team.ok("diff -f file.yaml");
+    team.ok("apply -f file.yaml --set exported --adopt");
     team.0.write("key", "asked");
     team.follow(&team.run("provider update llm --credential api_key=@key"));
     team.ok("provider update llm --credential api_key=not-asked");
-    assert!(!team.ok("export").out.contains("unconfirmed_server"));
+    team.0.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_secret_that_confirms_its_issuer_changes_no_setting() {
+    let (team, _) = with_issuers(&[IAM], TOKEN).await;
+    team.create("--type watsonx --credential api_key=first");
+    team.ok("provider rotate llm --wait");
+    team.ok("provider update llm --config WATSONX_URL=https://proxy.example");
+    for shown in ["provider get llm -o json", "export"] {
+        assert!(!team.ok(shown).out.contains("unconfirmed"), "{shown}");
+    }
+
+    // The field is that of 0.1.10. A change of settings would be reported without it.
+    let rotated = team.ok(&format!(
+        "provider refresh configure llm --credential-key WATSONX_TOKEN --token-url {IAM} \
+         --secret-material api_key=second --wait -o json"
+    ));
+    assert!(
+        rotated.out.contains(r#""outcome": "minted""#),
+        "{rotated:#?}"
+    );
+    team.ok("provider update llm --credential api_key=not-asked");
     team.0.stop().await;
 }
 

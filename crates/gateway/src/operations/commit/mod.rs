@@ -23,7 +23,7 @@ use self::issuer::Check;
 pub(crate) use self::outcome::PENDING;
 use self::outcome::TestOutcome;
 use super::plan::change::{ProviderChange, Subject};
-use super::plan::{self, CANARIES_MAX, Permissions, Planned};
+use super::plan::{self, CANARIES_MAX, Permissions, Planned, own_issuer};
 use super::{Operations, RETRY_EVERY, Written};
 use crate::auth::caller::{Call, Permit};
 use crate::auth::roles::{Role, RoleTarget};
@@ -174,11 +174,24 @@ impl Operations {
                     continue;
                 }
             }
+            Box::pin(self.remove_settled_note(&permit, &planned)).await;
             return Ok(Written {
                 result: planned,
                 position,
                 state: self.state(),
             });
+        }
+    }
+
+    /// If this fails, the next secret only asks about its issuer again.
+    async fn remove_settled_note(&self, permit: &Permit, planned: &Planned) {
+        let removal = planned.settled_server.as_ref().and_then(|host| {
+            own_issuer::removal_of_note(self.state().providers.get(&planned.provider.id)?, host)
+        });
+        if let Some(removal) = removal
+            && let Err(error) = self.propose(permit, removal).await
+        {
+            tracing::debug!(%error, "cannot record that an issuer is confirmed");
         }
     }
 

@@ -27,7 +27,7 @@ pub(crate) mod long_lived;
 mod material;
 pub(crate) mod misnamed;
 mod normalize;
-mod own_issuer;
+pub(crate) mod own_issuer;
 pub(crate) mod refresh;
 mod remedy;
 mod servers;
@@ -108,6 +108,8 @@ pub(crate) struct Planned {
     pub(crate) changes: Diff,
     /// The position of an identical change that is still being tested.
     pub(crate) repeats: Option<Position>,
+    /// The server whose [note](own_issuer) is to be removed after the commit.
+    pub(crate) settled_server: Option<String>,
     /// Set after the commit if the change still waits for its test.
     pub(crate) is_pending: bool,
 }
@@ -319,6 +321,7 @@ impl<'a> Planner<'a> {
             ..steps.command
         };
         Ok(Planned {
+            settled_server: self.settled_server(&provider, &steps.refreshes),
             provider,
             is_new: self.stored.is_none(),
             is_independent,
@@ -415,7 +418,8 @@ impl<'a> Planner<'a> {
             changes.compare("name", &stored.name, &new.name);
             changes.compare("labels", &stored.labels, &new.labels);
             changes.compare("", &stored.connector, &new.connector);
-            changes.compare("config", &stored.config, &new.config);
+            let [before, after] = [stored, new].map(|of| own_issuer::given_settings(&of.config));
+            changes.compare("config", &before, &after);
         }
         Ok(changes)
     }

@@ -4,10 +4,13 @@
 //! tokens. If a setting names such a server while the token endpoint stays the vendor's, the secret
 //! is probably not the vendor's. The server may also be a proxy that passes on the vendor's tokens,
 //! so the operator can confirm the endpoint by giving it. That is needed once for each address. If the
-//! address changes without a secret, the setting `unconfirmed_server` keeps the question for the next one.
+//! address changes without a secret, a note among the stored settings keeps the question for the next one.
 //!
 //! Microsoft's national clouds have their own issuers too.
 
+use std::collections::BTreeMap;
+
+use evermint_core::command::{Command, UpdateProvider};
 use evermint_core::destinations::server_setting;
 use evermint_core::id::CredentialKey;
 use evermint_core::network::is_loopback;
@@ -30,7 +33,7 @@ struct SelfHosted {
     remedy: &'static str,
 }
 
-/// The setting that names a new server until its issuer is confirmed.
+/// The setting that names a new server until its issuer is confirmed. The API does not show it.
 const UNCONFIRMED: &str = "unconfirmed_server";
 
 /// The words of an unknown setting that is probably meant as the server's address.
@@ -68,9 +71,37 @@ impl Planner<'_> {
             self.check_own_issuer(provider, refresh, unconfirmed.as_deref())?;
         }
 
-        if self.self_hosted().is_some() {
-            provider.config.remove(UNCONFIRMED);
+        // A note that is settled stays for now. Its removal would turn a new secret into a change of
+        // settings, which needs an editor and waits for the mint.
+        let note = self.server_to_confirm(provider, refreshes);
+        if let Some(host) = note.or_else(|| self.noted_server().cloned()) {
+            provider.config.insert(UNCONFIRMED.to_owned(), host);
         }
+        Ok(())
+    }
+
+    /// The noted server, if its note can be removed after this change.
+    pub(super) fn settled_server(
+        &self,
+        provider: &Provider,
+        refreshes: &[PlannedRefresh],
+    ) -> Option<String> {
+        let is_settled = |_: &&String| self.server_to_confirm(provider, refreshes).is_none();
+        self.noted_server().filter(is_settled).cloned()
+    }
+
+    fn noted_server(&self) -> Option<&String> {
+        self.self_hosted().and(self.stored)?.config.get(UNCONFIRMED)
+    }
+
+    /// The server about which the next secret has to ask.
+    fn server_to_confirm(
+        &self,
+        provider: &Provider,
+        refreshes: &[PlannedRefresh],
+    ) -> Option<String> {
+        let host = self.unconfirmed_server(provider, refreshes)?;
+
         let mut stored = self.credentials().filter_map(|c| c.refresh.as_ref());
         let is_at_vendor = |url: &str| {
             self.self_hosted()
@@ -81,10 +112,12 @@ impl Planner<'_> {
             Some(new) => is_at_vendor(&new.plan.config.token_url),
             None => stored.any(|refresh| is_at_vendor(&refresh.config.token_url)),
         };
-        if let Some(host) = unconfirmed.filter(|_| stays_at_vendor && !self.is_issuer_confirmed()) {
-            provider.config.insert(UNCONFIRMED.to_owned(), host);
-        }
-        Ok(())
+
+        // An export has the token endpoint, although nobody may have confirmed it.
+        let may_be_export = self.intent.omitted == Omitted::Removed
+            && self.noted_server() == Some(&host)
+            && !refreshes.iter().any(has_new_secret);
+        (stays_at_vendor && (may_be_export || !self.is_issuer_confirmed())).then_some(host)
     }
 
     fn self_hosted(&self) -> Option<&'static SelfHosted> {
@@ -97,12 +130,7 @@ impl Planner<'_> {
         let mut requests = self.change.refreshes.iter();
         self.intent.login.is_some()
             || self.change.connector.is_some()
-            || (requests.any(|given| !given.token_url.is_empty()) && !self.repeats_question())
-    }
-
-    /// An export has the token endpoint, although nobody may have confirmed it.
-    fn repeats_question(&self) -> bool {
-        self.change.config.contains_key(UNCONFIRMED)
+            || requests.any(|given| !given.token_url.is_empty())
     }
 
     /// The customer's own server that a setting names, if it is new or was never confirmed.
@@ -143,12 +171,7 @@ impl Planner<'_> {
             return Ok(());
         };
 
-        let mut secrets = new.plan.secrets.iter();
-        let has_new_secret = secrets.any(|(name, secret)| {
-            let stored = new.stored.get(name);
-            stored.is_none_or(|stored| stored.expose() != secret.expose())
-        });
-        if !has_new_secret || self.is_issuer_confirmed() {
+        if !has_new_secret(new) || self.is_issuer_confirmed() {
             return Ok(());
         }
 
@@ -244,9 +267,7 @@ impl Planner<'_> {
             "" => format!("https://{issuer}"),
             url => url.to_owned(),
         };
-        if self.repeats_question() {
-            format!("remove the setting {UNCONFIRMED}, and give the token endpoint {url}")
-        } else if self.intent.omitted == Omitted::Removed {
+        if self.intent.omitted == Omitted::Removed {
             format!("set refresh.token_url to {url} in the file")
         } else if self.intent.is_patch() {
             let given = new.plan.secrets.keys().filter(|s| !new.kept.contains(*s));
@@ -258,6 +279,32 @@ impl Planner<'_> {
             format!("add --token-url {url}")
         }
     }
+}
+
+fn has_new_secret(new: &PlannedRefresh) -> bool {
+    new.plan.secrets.iter().any(|(name, secret)| {
+        let stored = new.stored.get(name);
+        stored.is_none_or(|stored| stored.expose() != secret.expose())
+    })
+}
+
+/// Those of a provider's stored settings that it has got from its operators.
+pub(crate) fn given_settings(stored: &BTreeMap<String, String>) -> BTreeMap<String, String> {
+    let mut settings = stored.clone();
+    settings.remove(UNCONFIRMED);
+    settings
+}
+
+/// The command that removes the note about `host`, if the provider still has it.
+pub(crate) fn removal_of_note(provider: &Provider, host: &str) -> Option<Command> {
+    let update = UpdateProvider {
+        id: provider.id,
+        expected_version: Some(provider.version),
+        config: BTreeMap::from([(UNCONFIRMED.to_owned(), None)]),
+        credentials: BTreeMap::new(),
+        expires_at: BTreeMap::new(),
+    };
+    (provider.config.get(UNCONFIRMED)? == host).then_some(Command::UpdateProvider(update))
 }
 
 impl SelfHosted {

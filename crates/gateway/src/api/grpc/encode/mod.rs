@@ -34,6 +34,7 @@ use evermint_protocol::voters::VoterHealth;
 use super::sandboxes::attachment;
 use crate::bundle::encode::verdict;
 use crate::login_advice;
+use crate::operations::plan::own_issuer::given_settings;
 use crate::ports::MemberRole;
 
 /// An optional value as text, which is empty without a value.
@@ -92,7 +93,7 @@ pub(crate) fn provider(
         workspace: provider.workspace.to_string(),
         name: provider.name.to_string(),
         r#type: provider.kind.to_string(),
-        config: provider.config.clone(),
+        config: given_settings(&provider.config),
         credentials: state
             .credentials_of(provider)
             .map(|c| credential(state, c, &destinations.for_key(&c.id.key), now))

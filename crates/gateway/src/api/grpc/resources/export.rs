@@ -26,6 +26,7 @@ use crate::error::Error;
 use crate::operations::Operations;
 use crate::operations::page::PageRequest;
 use crate::operations::plan::long_lived::LongLived;
+use crate::operations::plan::own_issuer::given_settings;
 use crate::operations::plan::refresh::stored_request;
 use crate::operations::plan::{grant, misnamed};
 use crate::operations::resources::Stored;
@@ -120,7 +121,7 @@ fn exported(
                     .any(|c| grant::has_grant(stored, c));
 
                 let export = Draft::in_state(state, operations.catalog(), stored).export(state);
-                declared.config = export.config;
+                declared.config = given_settings(&export.config);
                 let differences = export.differences.iter();
                 warnings.extend(differences.map(|pair| different_hosts(stored, pair)));
                 resource.provider = Some(declared);
