@@ -113,10 +113,15 @@ pub(crate) fn with_due_mint<T>(
     let is_first = is_trial || (!is_idle_user && is_untried(credential));
 
     let (config, secrets) = input(app, credential, None).ok()?;
+
+    // The working grant stays if a trial fails, and an operator is waiting for the result.
+    let mut requester = Requester::new(credential, &config);
+    requester.risks_grant &= !is_trial;
+
     Some(inspect(DueMint {
         config: &config,
         secrets: &secrets,
-        requester: &Requester::new(credential, &config),
+        requester: &requester,
         priority,
         needed_by: needed_by(credential),
         is_attended,
