@@ -1,6 +1,6 @@
 //! Decides when a credential is minted next, and why.
 //!
-//! Each event is one pure method of [`Scheduler`], which returns the complete new [`Schedule`] of a
+//! Each event is one pure method of `Scheduler`, which returns the complete new `Schedule` of a
 //! refresh. No other module can make a `Schedule`, or write its fields in a [`Refresh`].
 //! `docs/concepts/refresh.md` has a table of the events, which `tests/state/schedule.rs` checks.
 //!

@@ -74,7 +74,8 @@ pub struct Refresh {
     /// What is known about a user's grant.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub granted: Option<Box<Granted>>,
-    /// Whether it has been in [trouble](Credential::trouble), and has not worked since.
+    /// Whether it has been in [trouble](crate::credential::Credential::trouble), and has not
+    /// worked since.
     #[serde(default, skip_serializing_if = "encoding::is_default")]
     pub awaits_recovery: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
