@@ -413,7 +413,7 @@ def complete_file_is_accepted(difference):
 
 
 def old_vendor_url_gets_no_new_key(difference):
-    """A new key that a file routes to a gateway also went to the vendor, because an unchanged base_url named it."""
+    """A new key that a file routes to a gateway also went to the vendor, because the file's base_url named it."""
     reach, step = difference.reach, difference.script[-1]
     if not (reach and difference.is_lost and reach.way == PLACEHOLDER and VENDORS.search(reach.host)):
         return False
@@ -423,8 +423,21 @@ def old_vendor_url_gets_no_new_key(difference):
     return is_new and bool(has_vendor_url) and bool(hosts) and not any(VENDORS.search(host) for host in hosts)
 
 
+def old_vendor_url_keeps_no_routed_key(difference):
+    """A key that gets a route to a gateway also went to the vendor, because a base_url named it, which may be left from an earlier key."""
+    reach, words = difference.reach, difference.script[-1].words
+    if not (reach and difference.is_lost and reach.way == PLACEHOLDER and VENDORS.search(reach.host)):
+        return False
+    is_routed = "inference" in words and any(word.startswith("--url=") for word in words)
+    of_provider = (str(step) for step in difference.script if reach.provider in str(step))
+    has_vendor_url = any(re.search(r'base_url(=|": ")https://api\.(openai|anthropic)\.com', step) for step in of_provider)
+    hosts = routed_hosts(difference.new.after, key_of(reach))
+    is_in_header = any(f"{{{key_of(reach)[1]}}}" in word for word in words)
+    return is_routed and has_vendor_url and (bool(hosts) or is_in_header) and not any(VENDORS.search(host) for host in hosts)
+
+
 INTENDED = {
-    (0, 1, 10): [old_vendor_url_gets_no_new_key],
+    (0, 1, 11): [old_vendor_url_gets_no_new_key, old_vendor_url_keeps_no_routed_key],
     (0, 1, 9): [
         new_value_goes_to_its_named_hosts,
         new_value_leaves_a_repeated_api_host,
