@@ -164,6 +164,7 @@ impl Bundles for Service {
                 bundle: Some(bundle.as_ref().clone()),
                 staleness_ms: 0,
                 no_leader: false,
+                overloaded: false,
                 server_time_ms: 0,
                 generation,
             })

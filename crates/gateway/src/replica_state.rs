@@ -5,6 +5,7 @@
 //! without a leader, so they use the local state within a limit of staleness.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use evermint_core::id::{Position, ReplicaId};
@@ -67,8 +68,9 @@ pub(crate) struct ReplicaState {
     pub(crate) view: Arc<dyn StateView>,
     pub(crate) limits: ReadLimits,
     /// Wakes the readers that wait for a change, when this replica falls too far behind to serve
-    /// them, loses its leader, or regains it.
+    /// them, loses its leader, regains it, or becomes overloaded.
     pub(crate) health_changed: Notify,
+    is_overloaded: AtomicBool,
     read_index: Arc<ReadIndexBarrier>,
 }
 
@@ -79,6 +81,7 @@ impl ReplicaState {
             view,
             limits,
             health_changed: Notify::new(),
+            is_overloaded: AtomicBool::new(false),
         }
     }
 
@@ -138,6 +141,19 @@ impl ReplicaState {
     /// Whether clients should prefer another replica.
     pub(crate) fn lacks_leader(&self) -> bool {
         self.view.leader_contact() != LeaderContact::Current
+    }
+
+    /// Whether this replica has too little CPU time for its watches.
+    pub(crate) fn is_overloaded(&self) -> bool {
+        self.is_overloaded.load(Ordering::Relaxed)
+    }
+
+    /// Watchers learn of an overload at once, and of its end with their next message.
+    pub(crate) fn set_overloaded(&self, is_overloaded: bool) {
+        self.is_overloaded.store(is_overloaded, Ordering::Relaxed);
+        if is_overloaded {
+            self.health_changed.notify_waiters();
+        }
     }
 
     /// Whether a leader has confirmed this replica's state within [`LEADER_WAIT`].

@@ -227,7 +227,10 @@ async fn run(
             },
             supervise("bundles", || operations.bundles.follow(shutdown.clone())),
             supervise("gRPC health", || health::report(
-                &replica, &reporter, &shutdown
+                &replica,
+                &reporter,
+                &middleware.metrics.watch_streams,
+                &shutdown
             )),
             shutdown.run_until_cancelled(Box::pin(chores)),
             async {

@@ -21,7 +21,7 @@ use tonic::transport::{Certificate, Channel, Endpoint};
 use tonic::{Request, Streaming};
 
 use crate::error::Error;
-use crate::follow::endpoints::EndpointAddress;
+use crate::follow::endpoints::{Condition, EndpointAddress};
 use crate::follow::failure::{CallFailure, CallFailureKind};
 use crate::follow::pool::{Group, Pool};
 use crate::follow::shared_endpoint::{Priority, SharedEndpoint, Turn};
@@ -87,10 +87,16 @@ impl Connections {
         }
     }
 
-    /// Whether the last request of any client in the pool has got no response from `target`.
-    pub(crate) fn is_unreachable(&self, target: EndpointAddress) -> bool {
+    /// What the clients in the pool know about `target`.
+    pub(crate) fn condition(&self, target: EndpointAddress) -> Condition {
         let shared = self.shared.get(&target);
-        shared.is_some_and(|shared| shared.is_unreachable())
+        shared.map_or(Condition::Well, |shared| shared.condition())
+    }
+
+    pub(crate) fn record_load(&self, target: EndpointAddress, is_overloaded: bool) {
+        if let Some(shared) = self.shared.get(&target) {
+            shared.record_load(is_overloaded);
+        }
     }
 
     pub(crate) fn record_response(&self, target: EndpointAddress) {

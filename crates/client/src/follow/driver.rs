@@ -25,7 +25,7 @@ use crate::bundle::snapshot::Snapshot;
 use crate::choice::{HEAD_START, STALE_WAIT};
 use crate::follow::connections;
 use crate::follow::connections::Connections;
-use crate::follow::endpoints::{EndpointAddress, Endpoints, Selection};
+use crate::follow::endpoints::{Condition, EndpointAddress, Endpoints, Selection};
 use crate::follow::failure::{CallFailure, CallFailureKind};
 use crate::follow::handover::Handover;
 use crate::follow::lookup::Addresses;
@@ -148,7 +148,7 @@ impl Driver {
 
     fn pick(&mut self) -> Selection {
         self.endpoints
-            .avoid(|target| self.connections.is_unreachable(target));
+            .learn(|target| self.connections.condition(target));
         self.endpoints.pick(self.now())
     }
 
@@ -156,8 +156,8 @@ impl Driver {
     /// and there is a better choice.
     async fn turn(&mut self, target: EndpointAddress) -> Option<Turn> {
         let turn = self.connections.turn(target, self.priority()).await;
-        let has_alternative =
-            self.connections.is_unreachable(target) && self.pick() != Selection::Use(target);
+        let has_alternative = self.connections.condition(target) == Condition::Unreachable
+            && self.pick() != Selection::Use(target);
         (!has_alternative).then_some(turn)
     }
 
@@ -198,8 +198,8 @@ impl Driver {
         }
     }
 
-    /// The endpoint to which the stream should move, if it is worth an attempt.
-    fn failback_target(&mut self) -> Option<EndpointAddress> {
+    /// The endpoint to which the stream at `current` should try to move.
+    fn failback_target(&mut self, current: EndpointAddress) -> Option<EndpointAddress> {
         let (now, timing) = (self.now(), &self.connections.timing);
         if self.connections.pool.is_none() {
             self.next_failback = Instant::now() + timing.failback;
@@ -207,9 +207,22 @@ impl Driver {
         }
 
         self.next_failback = Instant::now() + self.endpoints.spread(timing.failback);
-        let home = self.endpoints.home(now)?;
-        let shared = self.connections.shared.get(&home)?;
-        shared.admits_probe(timing.attempt).then_some(home)
+        if self.connections.condition(current) != Condition::Overloaded {
+            return self.endpoints.home(now);
+        }
+        self.endpoints
+            .learn(|target| self.connections.condition(target));
+        self.endpoints.best(now, Some(current))
+    }
+
+    /// In a shared agent, an overload brings the next attempt to move forward. The streams leave
+    /// over some seconds, so that the other replicas can report their own overload in time.
+    fn on_load_report(&mut self, target: EndpointAddress, is_overloaded: bool) {
+        self.connections.record_load(target, is_overloaded);
+        if is_overloaded && self.connections.pool.is_some() {
+            let delay = self.endpoints.spread(self.connections.timing.failback / 3);
+            self.next_failback = self.next_failback.min(Instant::now() + delay);
+        }
     }
 
     fn on_failback_failure(&mut self, target: EndpointAddress, failure: &CallFailure) {
@@ -387,6 +400,7 @@ impl Driver {
         let mut opened_at = Instant::now();
 
         let opened = opened.and_then(|(sent, first, stream)| {
+            self.on_load_report(target, first.overloaded);
             let update = ReceivedUpdate::message(first, self.enforcement);
             self.update(target, update, Some(sent)).map(|()| stream)
         });
@@ -470,16 +484,17 @@ impl Driver {
                 () = sleep_until(next_login.unwrap_or(arrival)),
                     if next_login.is_some() && handover.is_terminated() =>
                 {
-                    handover = self.start_handover(target).fuse();
+                    handover = self.start_handover(target, target).fuse();
                     continue;
                 }
                 () = sleep_until(self.next_failback), if handover.is_terminated() => {
-                    if let Some(better) = self.failback_target() {
-                        handover = self.start_handover(better).fuse();
+                    if let Some(better) = self.failback_target(target) {
+                        handover = self.start_handover(target, better).fuse();
                     }
                     continue;
                 }
                 ended = &mut handover => {
+                    let Some(ended) = ended else { continue };
                     match self.finish_handover(target, ended) {
                         Ok(replaced) => return replaced,
                         // The stream goes on until its own login ends.
@@ -519,6 +534,7 @@ impl Driver {
                 Err(failure) => return StreamEnd::Failed(failure),
             };
             arrival = Instant::now();
+            self.on_load_report(target, message.overloaded);
 
             let update = ReceivedUpdate::message(message, self.enforcement);
             if let Err(failure) = self.update(target, update, None) {
@@ -533,9 +549,19 @@ impl Driver {
         }
     }
 
-    fn start_handover(&mut self, target: EndpointAddress) -> BoxFuture<'static, Handover> {
+    fn start_handover(
+        &mut self,
+        current: EndpointAddress,
+        target: EndpointAddress,
+    ) -> BoxFuture<'static, Option<Handover>> {
         let request = self.watch_request();
-        Handover::start(&mut self.connections, target, request, self.enforcement)
+        Handover::start(
+            &mut self.connections,
+            target,
+            target != current,
+            request,
+            self.enforcement,
+        )
     }
 
     /// Takes the first update of a successor to the stream at `current`.
@@ -550,6 +576,11 @@ impl Driver {
         let is_failback = target != current;
 
         let accepted = handover.opened.and_then(|successor| {
+            self.connections
+                .record_load(target, successor.is_overloaded);
+            if successor.is_overloaded && is_failback {
+                return Err(CallFailure::transient("the replica is overloaded"));
+            }
             let first = successor.first;
             if first.lacks_leader && is_failback {
                 return Err(CallFailure::transient("the replica has no leader"));

@@ -30,6 +30,16 @@ pub(crate) enum Selection {
     NoAddress,
 }
 
+/// What all clients of a shared agent know about an endpoint, from best to worst.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Condition {
+    Well,
+    /// Its replica says that it has too little CPU time for its streams.
+    Overloaded,
+    /// The last request got no response from a replica.
+    Unreachable,
+}
+
 /// How long a failed endpoint is not used.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Backoff {
@@ -64,8 +74,7 @@ struct EndpointHealth {
     target: EndpointAddress,
     /// Random, so that the sandboxes of a cluster spread over its replicas.
     rank: u64,
-    /// Other clients could not reach it, so it is the last choice.
-    is_avoided: bool,
+    condition: Condition,
     /// Number of failures in a row.
     failures: u32,
     /// Not used before this time.
@@ -96,7 +105,7 @@ impl Endpoints {
                 self.known.push(EndpointHealth {
                     target,
                     rank,
-                    is_avoided: false,
+                    condition: Condition::Well,
                     failures: 0,
                     backoff_until: MonoMs(0),
                     refusal: None,
@@ -113,10 +122,10 @@ impl Endpoints {
         self.known.iter().map(|k| k.target)
     }
 
-    /// Takes over what other clients know: `is_unreachable` endpoints become the last choice.
-    pub(crate) fn avoid(&mut self, is_unreachable: impl Fn(EndpointAddress) -> bool) {
+    /// Takes over what other clients know.
+    pub(crate) fn learn(&mut self, condition: impl Fn(EndpointAddress) -> Condition) {
         for known in &mut self.known {
-            known.is_avoided = is_unreachable(known.target);
+            known.condition = condition(known.target);
         }
     }
 
@@ -137,24 +146,32 @@ impl Endpoints {
 
     /// Selects the endpoint for a request at `now`.
     pub(crate) fn pick(&self, now: MonoMs) -> Selection {
-        // Among the endpoints without a running backoff, prefer one that is not avoided, then few
-        // failures, then the current one, then the preferred URL.
-        let best = self
-            .known
-            .iter()
-            .filter(|k| k.backoff_until <= now)
-            .min_by_key(|k| {
-                let is_current = Some(k.target) == self.current;
-                let is_preferred = Some(k.target.url) == self.preferred;
-                (k.is_avoided, k.failures, !is_current, !is_preferred, k.rank)
-            });
-        if let Some(best) = best {
-            return Selection::Use(best.target);
+        if let Some(best) = self.best(now, None) {
+            return Selection::Use(best);
         }
         match self.known.iter().map(|k| k.backoff_until).min() {
             Some(soonest) => Selection::Wait(soonest.since(now)),
             None => Selection::NoAddress,
         }
+    }
+
+    /// Among the endpoints without a running backoff, this prefers a good condition, then few
+    /// failures, then the current one, then the preferred URL.
+    pub(crate) fn best(
+        &self,
+        now: MonoMs,
+        except: Option<EndpointAddress>,
+    ) -> Option<EndpointAddress> {
+        let best = self
+            .known
+            .iter()
+            .filter(|k| k.backoff_until <= now && Some(k.target) != except)
+            .min_by_key(|k| {
+                let is_current = Some(k.target) == self.current;
+                let is_preferred = Some(k.target.url) == self.preferred;
+                (k.condition, k.failures, !is_current, !is_preferred, k.rank)
+            });
+        best.map(|k| k.target)
     }
 
     /// The preferred endpoint, if the client should try to fail back to it: another endpoint is in

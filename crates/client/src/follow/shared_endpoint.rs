@@ -1,5 +1,5 @@
 //! What the sandboxes of a shared agent have in common at one endpoint: the knowledge that it is
-//! unreachable, and the *turns* that limit their requests.
+//! unreachable or overloaded, and the *turns* that limit their requests.
 //!
 //! Thousands of sandboxes lose their streams in the same instant when a replica stops. If all of
 //! them asked another replica at once, it would answer too late, and they would ask again. So a
@@ -11,6 +11,8 @@ use std::time::Duration;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
+
+use crate::follow::endpoints::Condition;
 
 /// Maximum number of unanswered requests for sandboxes that the agent already serves.
 const TURNS_MAX: usize = 64;
@@ -38,8 +40,8 @@ pub(crate) struct Turn {
 pub(crate) struct SharedEndpoint {
     turns: Arc<Semaphore>,
     background: Arc<Semaphore>,
-    /// `None` while the endpoint responds. Otherwise, the time of the last failure or probe.
-    unreachable: Mutex<Option<Instant>>,
+    /// The condition, and the time of the last bad news or probe.
+    health: Mutex<(Condition, Instant)>,
 }
 
 impl Default for SharedEndpoint {
@@ -47,7 +49,7 @@ impl Default for SharedEndpoint {
         Self {
             turns: Arc::new(Semaphore::new(TURNS_MAX)),
             background: Arc::new(Semaphore::new(BACKGROUND_MAX)),
-            unreachable: Mutex::default(),
+            health: Mutex::new((Condition::Well, Instant::now())),
         }
     }
 }
@@ -69,34 +71,46 @@ impl SharedEndpoint {
         }
     }
 
-    /// Whether the last request got no response from a replica.
-    pub(crate) fn is_unreachable(&self) -> bool {
-        self.unreachable().is_some()
+    pub(crate) fn condition(&self) -> Condition {
+        self.health().0
     }
 
     /// Records whether a replica has responded. A refusal is a response: it concerns one sandbox,
     /// and must not keep the others away.
     pub(crate) fn record(&self, has_responded: bool) {
-        *self.unreachable() = (!has_responded).then(Instant::now);
-    }
-
-    /// Whether a sandbox that has a stream elsewhere may try this endpoint. While it is
-    /// unreachable, only one may do so per `interval`.
-    pub(crate) fn admits_probe(&self, interval: Duration) -> bool {
-        match &mut *self.unreachable() {
-            Some(last) if last.elapsed() < interval => false,
-            Some(last) => {
-                *last = Instant::now();
-                true
-            }
-            None => true,
+        let mut health = self.health();
+        if !has_responded {
+            *health = (Condition::Unreachable, Instant::now());
+        } else if health.0 == Condition::Unreachable {
+            health.0 = Condition::Well;
         }
     }
 
-    fn unreachable(&self) -> MutexGuard<'_, Option<Instant>> {
-        self.unreachable
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+    /// Records what a message of a stream says about the replica's load.
+    pub(crate) fn record_load(&self, is_overloaded: bool) {
+        let mut health = self.health();
+        if is_overloaded {
+            *health = (Condition::Overloaded, Instant::now());
+        } else if health.0 == Condition::Overloaded {
+            health.0 = Condition::Well;
+        }
+    }
+
+    /// Whether a sandbox that has a stream elsewhere may try this endpoint. Unless it is well, only
+    /// one may do so per `interval`.
+    pub(crate) fn admits_probe(&self, interval: Duration) -> bool {
+        match &mut *self.health() {
+            (Condition::Well, _) => true,
+            (_, last) if last.elapsed() < interval => false,
+            (_, last) => {
+                *last = Instant::now();
+                true
+            }
+        }
+    }
+
+    fn health(&self) -> MutexGuard<'_, (Condition, Instant)> {
+        self.health.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

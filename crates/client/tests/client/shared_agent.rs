@@ -185,3 +185,92 @@ async fn streams_spread_again_when_a_replica_is_back() {
     })
     .await;
 }
+
+/// Streams try to move five times a second.
+fn restless() -> Timing {
+    Timing {
+        failback: Duration::from_millis(200),
+        ..patient()
+    }
+}
+
+/// Waits until the sandboxes have had about this many further heartbeats each.
+async fn until_heartbeats(sandboxes: &[Client], each: u64) {
+    let heartbeats = || -> u64 { sandboxes.iter().map(|c| c.metrics().heartbeats.get()).sum() };
+    let later = heartbeats() + each * sandboxes.len() as u64;
+    until_seen(|| heartbeats() > later).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn streams_leave_an_overloaded_replica_and_return_when_it_has_recovered() {
+    let clock = ManualClock::new();
+    let replicas = [(); 2].map(|()| Replica::start(&clock, bundle(7, "one")));
+    let timing = Timing {
+        attempt: Duration::from_secs(2),
+        ..restless()
+    };
+    let agent = Agent::start(&clock, &replicas.each_ref(), timing);
+    let running = agent.admit(60).await;
+    let counts = || replicas.each_ref().map(|replica| replica.streams().len());
+
+    replicas[0].report_overload(true);
+    until_seen(|| counts() == [0, 60]).await;
+    replicas[0].report_overload(false);
+    until_seen(|| counts()[0] >= 10 && counts().iter().sum::<usize>() == 60).await;
+
+    assert!(running.iter().all(|c| c.metrics().streams_cut.get() == 0));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn new_sandboxes_prefer_a_well_replica_to_an_overloaded_one_and_that_to_a_lost_one() {
+    let clock = ManualClock::new();
+    let mut replicas = [(); 3].map(|()| Replica::start(&clock, bundle(7, "one")));
+    replicas[1].report_overload(true);
+    let agent = Agent::start(&clock, &replicas.each_ref(), restless());
+    let _running = agent.admit(60).await;
+    replicas[0].kill();
+    until_seen(|| replicas[2].streams().len() == 60).await;
+
+    let before = replicas[1].asked().len();
+    let second = agent.admit(30).await;
+    assert_eq!(replicas[1].asked().len(), before);
+
+    replicas[2].report_overload(true);
+    until_heartbeats(&second, 3).await;
+    let third = agent.admit(30).await;
+    assert!(third.iter().all(|c| c.metrics().calls_failed.get() == 0));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_stream_moves_while_all_replicas_are_overloaded() {
+    let clock = ManualClock::new();
+    let replicas = [(); 3].map(|()| Replica::start(&clock, bundle(7, "one")));
+    for replica in &replicas {
+        replica.report_overload(true);
+    }
+    let agent = Agent::start(&clock, &replicas.each_ref(), restless());
+    let running = agent.admit(60).await;
+    let requests = || replicas.each_ref().map(|replica| replica.asked().len());
+    let before = requests();
+
+    until_heartbeats(&running, 15).await;
+
+    assert_eq!(requests(), before);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stream_stays_at_an_overloaded_replica_until_another_one_has_answered() {
+    let clock = ManualClock::new();
+    let replicas = [(); 2].map(|()| Replica::start(&clock, bundle(7, "one")));
+    let agent = Agent::start(&clock, &replicas.each_ref(), restless());
+    let sandboxes = agent.admit(40).await;
+    let (staying, before) = (replicas[0].streams().len(), replicas[1].asked().len());
+
+    replicas[1].mood(Mood::Overloaded);
+    replicas[0].report_overload(true);
+    replicas[1].until_asked(|asked| asked.len() > before).await;
+    replicas[0].delete_sandbox();
+
+    let deleted = || sandboxes.iter().filter(|c| !c.snapshot().is_ready());
+    until_seen(|| deleted().count() == staying).await;
+}

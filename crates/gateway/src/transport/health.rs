@@ -2,11 +2,14 @@
 
 use std::time::Duration;
 
+use evermint_metrics::IntGauge;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 
 use crate::replica_state::ReplicaState;
+use crate::transport::overload::OverloadDetector;
 
 /// How often the health is checked.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -46,14 +49,30 @@ pub(crate) async fn start(replica: &ReplicaState, reporter: &HealthReporter) -> 
 pub(crate) async fn report(
     replica: &ReplicaState,
     reporter: &HealthReporter,
+    watches: &IntGauge,
     shutdown: &CancellationToken,
 ) {
     let mut is_serving = start(replica, reporter).await;
     let mut had_lost_leader = false;
+    let mut overload = OverloadDetector::default();
+    replica.set_overloaded(false);
     loop {
+        let due = Instant::now() + CHECK_INTERVAL;
         tokio::select! {
             () = shutdown.cancelled() => break,
-            () = tokio::time::sleep(CHECK_INTERVAL) => {}
+            () = tokio::time::sleep_until(due) => {}
+        }
+
+        if let Some(is_overloaded) = overload.tick(due.elapsed(), watches.get()) {
+            replica.set_overloaded(is_overloaded);
+            if is_overloaded {
+                tracing::warn!(
+                    "this replica gets too little CPU time for its watches, and asks shared agents \
+                     to prefer other replicas; check its CPU limit and the load of its machine"
+                );
+            } else {
+                tracing::info!("this replica gets enough CPU time again");
+            }
         }
 
         if can_serve(replica) != is_serving {

@@ -10,5 +10,6 @@ pub(crate) mod health;
 pub(crate) mod http;
 pub(crate) mod message;
 pub(crate) mod middleware;
+mod overload;
 pub(crate) mod routes;
 mod streams;

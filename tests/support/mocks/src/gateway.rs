@@ -168,6 +168,7 @@ impl Bundles for Service {
                 bundle: changed.then_some(now),
                 staleness_ms: 0,
                 no_leader: false,
+                overloaded: false,
                 server_time_ms: now_ms(),
             };
             Some((Ok(message), bundle))

@@ -102,6 +102,7 @@ struct State {
     bundle: Option<v1::Bundle>,
     staleness_ms: u64,
     no_leader: bool,
+    reports_overload: bool,
 }
 
 /// The agent's login in each stream, for as long as that is open.
@@ -135,6 +136,7 @@ impl Replica {
             bundle: Some(bundle),
             staleness_ms: 0,
             no_leader: false,
+            reports_overload: false,
         };
         let mut replica = Self {
             address: free_address(),
@@ -221,6 +223,11 @@ impl Replica {
 
     pub fn regain_leader(&self) {
         self.state.send_modify(|state| state.no_leader = false);
+    }
+
+    pub fn report_overload(&self, is_overloaded: bool) {
+        self.state
+            .send_modify(|state| state.reports_overload = is_overloaded);
     }
 
     pub fn asked(&self) -> Vec<Asked> {
@@ -315,6 +322,7 @@ impl Service {
             bundle: (!held).then_some(bundle),
             staleness_ms: state.staleness_ms,
             no_leader: state.no_leader,
+            overloaded: state.reports_overload,
             server_time_ms: self.clock.now(),
         }
     }

@@ -130,6 +130,7 @@ impl Operations {
             sent: SentBundle::Revision(known_revision),
             next_heartbeat: Instant::now(),
             had_lost_leader: false,
+            was_overloaded: false,
             _counted: Counted::new(&self.ports.metrics.watch_streams),
         })
     }
@@ -297,6 +298,8 @@ pub(crate) struct BundleWatcher {
     next_heartbeat: Instant,
     /// Whether the replica had lost its leader at the time of the last message.
     had_lost_leader: bool,
+    /// Whether the last message has reported an overload.
+    was_overloaded: bool,
     _counted: Counted,
 }
 
@@ -315,6 +318,7 @@ pub(crate) struct BundleUpdate {
     /// The position of the newest bundle.
     pub(crate) position: Position,
     pub(crate) lacks_leader: bool,
+    pub(crate) is_overloaded: bool,
     pub(crate) staleness: Duration,
     pub(crate) now: UnixMs,
 }
@@ -351,14 +355,19 @@ impl BundleWatcher {
             };
             let is_sent = self.reader_has(&newest);
             let has_lost_leader = replica.has_lost_leader();
-            let has_news = !is_sent || has_lost_leader != self.had_lost_leader;
+            let is_overloaded = replica.is_overloaded();
+            let has_news = !is_sent
+                || has_lost_leader != self.had_lost_leader
+                || is_overloaded && !self.was_overloaded;
             if has_news || self.next_heartbeat <= Instant::now() {
                 self.had_lost_leader = has_lost_leader;
+                self.was_overloaded = is_overloaded;
                 self.next_heartbeat = Instant::now() + replica.limits.heartbeat;
                 self.sent = SentBundle::Bundle(Arc::clone(&newest));
                 return Ok(BundleUpdate {
                     position: newest.generation,
                     lacks_leader: replica.lacks_leader(),
+                    is_overloaded,
                     bundle: (!is_sent).then_some(newest),
                     staleness,
                     now: replica.now(),

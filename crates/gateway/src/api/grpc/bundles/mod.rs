@@ -125,6 +125,7 @@ fn encode_update(update: &BundleUpdate) -> encoded::WatchBundleResponse {
         server_time_ms: update.now.0,
         generation: update.position.0,
         no_leader: update.lacks_leader,
+        overloaded: update.is_overloaded,
     }
 }
 

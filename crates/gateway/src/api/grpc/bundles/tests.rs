@@ -781,6 +781,27 @@ async fn every_one_of_a_thousand_watchers_is_given_the_new_bundle() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_watcher_learns_of_an_overload_at_once_and_of_its_end_with_a_heartbeat() {
+    let bench = Bench::new();
+    let replica = &bench.services.operations.replica;
+    let mut stream = bench.watch(v1::WatchBundleRequest::default()).await;
+    assert!(!stream.next().await.unwrap().unwrap().overloaded);
+
+    let heartbeat = replica.limits.heartbeat;
+    for (is_overloaded, delay) in [(true, Duration::ZERO), (false, heartbeat)] {
+        let began = Instant::now();
+        let (message, ()) = tokio::join!(biased; stream.next(), async {
+            replica.set_overloaded(is_overloaded);
+        });
+        let message = message.unwrap().unwrap();
+        assert_eq!(
+            (message.overloaded, began.elapsed()),
+            (is_overloaded, delay)
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_watch_ends_with_the_token_or_certificate_that_opened_it() {
     let bench = Bench::new();
     let expiring = |method: AuthMethod, expires_at: Option<CalendarMs>| {
