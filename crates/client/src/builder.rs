@@ -383,6 +383,7 @@ impl Builder {
             reported: false,
             refused_login: None,
             lacks_leader: false,
+            is_overloaded: false,
             has_access_ended: false,
         };
         tasks.spawn_on(driver.run(), &runtime);

@@ -90,7 +90,7 @@ impl Connections {
     /// What the clients in the pool know about `target`.
     pub(crate) fn condition(&self, target: EndpointAddress) -> Condition {
         let shared = self.shared.get(&target);
-        shared.map_or(Condition::Well, |shared| shared.condition())
+        shared.map_or(Condition::Healthy, |shared| shared.condition())
     }
 
     pub(crate) fn record_load(&self, target: EndpointAddress, is_overloaded: bool) {

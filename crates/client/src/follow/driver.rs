@@ -94,6 +94,8 @@ pub(crate) struct Driver {
     pub(crate) refused_login: Option<String>,
     /// Whether the last update came from a replica without a leader.
     pub(crate) lacks_leader: bool,
+    /// Whether the last message of the stream has reported an overload.
+    pub(crate) is_overloaded: bool,
     /// Whether a replica has reported, since the last update, that the sandbox was deleted or its
     /// token revoked.
     pub(crate) has_access_ended: bool,
@@ -207,17 +209,18 @@ impl Driver {
         }
 
         self.next_failback = Instant::now() + self.endpoints.spread(timing.failback);
-        if self.connections.condition(current) != Condition::Overloaded {
+        if !self.is_overloaded {
             return self.endpoints.home(now);
         }
         self.endpoints
             .learn(|target| self.connections.condition(target));
-        self.endpoints.best(now, Some(current))
+        self.endpoints.refuge(now, current)
     }
 
     /// In a shared agent, an overload brings the next attempt to move forward. The streams leave
     /// over some seconds, so that the other replicas can report their own overload in time.
     fn on_load_report(&mut self, target: EndpointAddress, is_overloaded: bool) {
+        self.is_overloaded = is_overloaded;
         self.connections.record_load(target, is_overloaded);
         if is_overloaded && self.connections.pool.is_some() {
             let delay = self.endpoints.spread(self.connections.timing.failback / 3);
@@ -230,7 +233,7 @@ impl Driver {
         tracing::debug!(
             { names::ENDPOINT } = self.name(target),
             { names::CAUSE } = %failure.kind,
-            "preferred endpoint is still not available"
+            "cannot move to a better endpoint"
         );
 
         self.connections.record_failure(target, failure);
@@ -590,6 +593,7 @@ impl Driver {
                 return Err(CallFailure::transient("the bundle has changed meanwhile"));
             }
             self.update(target, first, Some(successor.sent))?;
+            self.on_load_report(target, successor.is_overloaded);
             Ok(StreamEnd::Replaced(target, Box::new(successor.stream)))
         });
 

@@ -33,7 +33,7 @@ pub(crate) enum Selection {
 /// What all clients of a shared agent know about an endpoint, from best to worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Condition {
-    Well,
+    Healthy,
     /// Its replica says that it has too little CPU time for its streams.
     Overloaded,
     /// The last request got no response from a replica.
@@ -105,7 +105,7 @@ impl Endpoints {
                 self.known.push(EndpointHealth {
                     target,
                     rank,
-                    condition: Condition::Well,
+                    condition: Condition::Healthy,
                     failures: 0,
                     backoff_until: MonoMs(0),
                     refusal: None,
@@ -157,11 +157,7 @@ impl Endpoints {
 
     /// Among the endpoints without a running backoff, this prefers a good condition, then few
     /// failures, then the current one, then the preferred URL.
-    pub(crate) fn best(
-        &self,
-        now: MonoMs,
-        except: Option<EndpointAddress>,
-    ) -> Option<EndpointAddress> {
+    fn best(&self, now: MonoMs, except: Option<EndpointAddress>) -> Option<EndpointAddress> {
         let best = self
             .known
             .iter()
@@ -172,6 +168,21 @@ impl Endpoints {
                 (k.condition, k.failures, !is_current, !is_preferred, k.rank)
             });
         best.map(|k| k.target)
+    }
+
+    /// Where to move from the overloaded endpoint `current`. If no other one is known to be
+    /// healthy, this is a random one, because only a request can show that it has recovered.
+    pub(crate) fn refuge(
+        &mut self,
+        now: MonoMs,
+        current: EndpointAddress,
+    ) -> Option<EndpointAddress> {
+        let best = self.best(now, Some(current))?;
+        if self.find(best)?.condition == Condition::Healthy {
+            return Some(best);
+        }
+        let others = self.others(current).into_iter();
+        others.min_by_key(|_| self.jitter.next_u64())
     }
 
     /// The preferred endpoint, if the client should try to fail back to it: another endpoint is in

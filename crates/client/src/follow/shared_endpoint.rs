@@ -49,7 +49,7 @@ impl Default for SharedEndpoint {
         Self {
             turns: Arc::new(Semaphore::new(TURNS_MAX)),
             background: Arc::new(Semaphore::new(BACKGROUND_MAX)),
-            health: Mutex::new((Condition::Well, Instant::now())),
+            health: Mutex::new((Condition::Healthy, Instant::now())),
         }
     }
 }
@@ -82,7 +82,7 @@ impl SharedEndpoint {
         if !has_responded {
             *health = (Condition::Unreachable, Instant::now());
         } else if health.0 == Condition::Unreachable {
-            health.0 = Condition::Well;
+            health.0 = Condition::Healthy;
         }
     }
 
@@ -92,15 +92,15 @@ impl SharedEndpoint {
         if is_overloaded {
             *health = (Condition::Overloaded, Instant::now());
         } else if health.0 == Condition::Overloaded {
-            health.0 = Condition::Well;
+            health.0 = Condition::Healthy;
         }
     }
 
-    /// Whether a sandbox that has a stream elsewhere may try this endpoint. Unless it is well, only
-    /// one may do so per `interval`.
+    /// Whether a sandbox that has a stream elsewhere may try this endpoint. Unless it is healthy,
+    /// only one may do so per `interval`.
     pub(crate) fn admits_probe(&self, interval: Duration) -> bool {
         match &mut *self.health() {
-            (Condition::Well, _) => true,
+            (Condition::Healthy, _) => true,
             (_, last) if last.elapsed() < interval => false,
             (_, last) => {
                 *last = Instant::now();

@@ -222,7 +222,7 @@ async fn streams_leave_an_overloaded_replica_and_return_when_it_has_recovered() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn new_sandboxes_prefer_a_well_replica_to_an_overloaded_one_and_that_to_a_lost_one() {
+async fn new_sandboxes_prefer_a_healthy_replica_to_an_overloaded_one_and_that_to_a_lost_one() {
     let clock = ManualClock::new();
     let mut replicas = [(); 3].map(|()| Replica::start(&clock, bundle(7, "one")));
     replicas[1].report_overload(true);
@@ -273,4 +273,25 @@ async fn a_stream_stays_at_an_overloaded_replica_until_another_one_has_answered(
 
     let deleted = || sandboxes.iter().filter(|c| !c.snapshot().is_ready());
     until_seen(|| deleted().count() == staying).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replica_that_is_back_relieves_those_that_its_absence_has_overloaded() {
+    let clock = ManualClock::new();
+    let mut replicas = [(); 3].map(|()| Replica::start(&clock, bundle(7, "one")));
+    let timing = Timing {
+        attempt: Duration::from_secs(2),
+        ..restless()
+    };
+    let agent = Agent::start(&clock, &replicas.each_ref(), timing);
+    let running = agent.admit(60).await;
+
+    replicas[0].kill();
+    until_seen(|| replicas[1].streams().len() + replicas[2].streams().len() == 60).await;
+    replicas[1].report_overload(true);
+    replicas[2].report_overload(true);
+    until_heartbeats(&running, 3).await;
+    replicas[0].restart();
+
+    until_seen(|| replicas[0].streams().len() == 60).await;
 }

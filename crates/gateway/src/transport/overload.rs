@@ -9,11 +9,11 @@ use std::time::Duration;
 /// A tick is late if it comes this long after it was due.
 const LATE: Duration = Duration::from_millis(25);
 
-/// By how many the late ticks have to outnumber the others.
+/// An overload begins when there have been this many more late ticks than punctual ones.
 const TICKS_TO_BEGIN: u32 = 12;
 
-/// The same for the ticks that are on time. It is much higher, so that watches do not go back and
-/// forth between replicas that are all close to their limit.
+/// It ends after this many more punctual ticks than late ones. The number is high, so that watches
+/// do not keep moving between replicas that are all close to their limit.
 const TICKS_TO_END: u32 = 120;
 
 /// Even a twentieth of a core updates fewer watches than this within a second.
@@ -23,7 +23,7 @@ const WATCHES_MIN: i64 = 256;
 #[derive(Debug, Default)]
 pub(crate) struct OverloadDetector {
     is_overloaded: bool,
-    /// By how many the recent ticks that contradict `is_overloaded` outnumber the others.
+    /// The recent ticks that contradict `is_overloaded`, minus those that confirm it.
     contradicting: u32,
 }
 
@@ -35,7 +35,9 @@ impl OverloadDetector {
         let (contradicts, needed) = if self.is_overloaded {
             (!is_late, TICKS_TO_END)
         } else {
-            (is_late && watches >= WATCHES_MIN, TICKS_TO_BEGIN)
+            // A replica that is very slow loses its watches before the diagnosis is complete.
+            let had_watches = watches >= WATCHES_MIN || self.contradicting > 0;
+            (is_late && had_watches, TICKS_TO_BEGIN)
         };
         self.contradicting = if contradicts {
             self.contradicting + 1
@@ -83,6 +85,14 @@ mod tests {
         for delays in [&[1][..], &[60_000, 1, 1], &[50, 1], &burst] {
             assert_eq!(changes(&mut OverloadDetector::default(), delays, 3000), []);
         }
+    }
+
+    #[test]
+    fn a_replica_that_has_lost_its_watches_by_being_late_is_overloaded() {
+        let mut detector = OverloadDetector::default();
+        assert_eq!(detector.tick(Duration::from_secs(3), 3000), None);
+
+        assert_eq!(changes(&mut detector, &[3000], 10), [(11, true)]);
     }
 
     #[test]
