@@ -3,7 +3,7 @@
 //! The whole file is validated first, and then sent in batches. It contains refresh tokens, so
 //! errors report line numbers and field names, but never values.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::PathBuf;
 
 use anyhow::{Context, Result};
@@ -34,9 +34,11 @@ is used twice. Users who have a connection, or were disconnected, are skipped, s
 
 /// The largest file, in bytes.
 const FILE_MAX: usize = 1 << 30;
-/// The limits of one request: grants, and bytes.
+/// The most grants in one request.
 const BATCH_MAX: usize = 500;
-const BATCH_BYTES_MAX: usize = 1 << 20;
+/// The most bytes in one request. The cluster stores up to 1 MiB at a time, which includes what it
+/// adds to each grant. Replicas before 0.1.11 do not say that a request has to be split.
+const BATCH_BYTES_MAX: usize = 3 << 18;
 
 #[derive(Args, Debug)]
 pub struct ImportArgs {
@@ -150,20 +152,31 @@ pub(super) async fn import(args: ImportArgs, client: &ClientContext) -> Result<(
     let (count, mut done) = (grants.len(), 0);
     let mut total = v1::ImportConnectionsResponse::default();
     let mut line = ProgressLine::default();
-    for grants in split_into_batches(grants) {
+    let mut batches = VecDeque::from(split_into_batches(grants));
+    while let Some(mut grants) = batches.pop_front() {
         line.bar("users", done, count);
         let stopped = format!("the import stopped after {done} of {count} users");
-        let line_numbers = &line_numbers[done..];
-        done += grants.len();
         let request = v1::ImportConnectionsRequest {
             workspace: client.workspace.clone(),
             connector: args.connector.clone(),
-            grants,
+            grants: grants.clone(),
         };
         let answer = client.gateways.checked(request).await;
+
+        // Only the cluster knows how much the connector's settings add to each grant.
+        if let Ok(Err(errors)) = &answer
+            && errors.iter().any(|error| error.field == "grants")
+            && grants.len() > 1
+        {
+            batches.push_front(grants.split_off(grants.len() / 2));
+            batches.push_front(grants);
+            continue;
+        }
+
         let answer = answer
-            .and_then(|answer| answer.map_err(|errors| at_lines(&errors, line_numbers)))
+            .and_then(|answer| answer.map_err(|errors| at_lines(&errors, &line_numbers[done..])))
             .context(stopped)?;
+        done += grants.len();
         total.imported += answer.imported;
         total.skipped += answer.skipped;
         total.position = answer.position;

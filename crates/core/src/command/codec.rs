@@ -1,10 +1,10 @@
 //! Encodes and decodes the large types of the log.
 //!
 //! A generic function is compiled again in each crate that calls it, and a
-//! [`Command`](super::Command) contains nearly all stored types. These functions are not generic,
+//! [`Command`] contains nearly all stored types. These functions are not generic,
 //! so only this crate compiles their serializers. Other crates call them instead of [`encoding`].
 
-use super::{Answer, Batch, Proposal};
+use super::{Answer, Batch, Command, Proposal};
 use crate::encoding::{self, Unreadable};
 
 impl Batch {
@@ -22,7 +22,20 @@ impl Batch {
     }
 }
 
+impl Command {
+    /// Whether its proposal stays within [`Proposal::BYTES_MAX`].
+    #[inline(never)]
+    pub fn fits_into_log(&self) -> bool {
+        /// Room for the id of the request and the name of its caller.
+        const ENVELOPE_BYTES: usize = 512;
+        encoding::encoded_len(self) + ENVELOPE_BYTES <= Proposal::BYTES_MAX
+    }
+}
+
 impl Proposal {
+    /// The log takes no proposal that is longer than this.
+    pub const BYTES_MAX: usize = 1024 * 1024;
+
     /// The form in which a follower forwards it.
     #[inline(never)]
     pub fn encode(&self) -> Vec<u8> {

@@ -35,9 +35,6 @@ pub(crate) const PROPOSALS_MAX: usize = 256;
 /// Maximum size of an entry in bytes, unless it has only one proposal.
 pub(crate) const BATCH_BYTES: usize = 1024 * 1024;
 
-/// Maximum length of a proposal, in bytes.
-pub(crate) const PROPOSAL_BYTES_MAX: usize = 1024 * 1024;
-
 /// Maximum number of waiting proposals; further callers wait until there is space.
 pub(crate) const WAITING_MAX: usize = 4_096;
 
@@ -152,8 +149,11 @@ impl Batcher {
         self.check_space(&proposal.command)?;
 
         let bytes = proposal.encoded_len();
-        if bytes > PROPOSAL_BYTES_MAX {
-            let problem = format!("{bytes} bytes in one command; at most {PROPOSAL_BYTES_MAX} fit");
+        if bytes > Proposal::BYTES_MAX {
+            let problem = format!(
+                "{bytes} bytes in one command; at most {} fit",
+                Proposal::BYTES_MAX
+            );
             return Err(SubmitError::NotTaken(problem));
         }
         let (answer, wait) = oneshot::channel();

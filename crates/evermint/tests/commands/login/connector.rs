@@ -370,6 +370,43 @@ async fn imported_grants_are_minted_when_they_are_read() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_file_with_long_refresh_tokens_is_imported() {
+    let app = App::start().await;
+    for length in [1_000, 2_000, 3_000] {
+        let line = |n| {
+            let user = format!("{length}-{n}-");
+            json!({"user": user, "refresh_token": format!("{user:w<length$}")}).to_string()
+        };
+        app.env
+            .write("grants", &Vec::from_iter((0..501).map(line)).join("\n"));
+        assert_eq!(
+            app.json("connector import calendar grants")["imported"],
+            501
+        );
+    }
+    app.env.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_import_is_split_further_if_the_settings_of_its_users_are_large() {
+    let app = App::start().await;
+    let scopes = Vec::from_iter((0..30).map(|n| format!("--scope {n:w<100}"))).join(" ");
+    app.run_ok(&format!(
+        "connector create desk --type zendesk --config client_id=app \
+         --credential client_secret=made-up --return-to https://app.example/done {scopes}"
+    ));
+    let line = |n| {
+        let config = json!({"subdomain": "acme"});
+        json!({"user": format!("u{n}"), "refresh_token": format!("t{n}"), "config": config})
+    };
+    let lines = Vec::from_iter((0..500).map(|n| line(n).to_string()));
+    app.env.write("grants", &lines.join("\n"));
+
+    assert_eq!(app.json("connector import desk grants")["imported"], 500);
+    app.env.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_connector_with_users_is_deleted_only_together_with_them() {
     let app = App::start().await;
     app.connect("bob").await;

@@ -223,6 +223,10 @@ impl Operations {
             plan.edits.push(command);
             command = Command::ApplyPlan(Box::new(plan));
         }
+        if !command.fits_into_log() {
+            let problem = "take more than 1 MiB once they are encrypted; send fewer at a time";
+            return Err(error::invalid_field("grants", problem));
+        }
 
         let answer = self.try_propose(&permit, command).await?;
         let count = match answer.outcome? {

@@ -203,6 +203,23 @@ async fn connections_have_a_quota_of_their_own_and_a_bad_import_stores_nothing()
 }
 
 #[tokio::test]
+async fn an_import_that_does_not_fit_into_the_log_has_to_be_split() {
+    let w = World::start().await;
+    let path = format!("{CALENDAR}/connections:import");
+    let import = |count| {
+        let grant = |n| json!({"user": format!("u{n}"), "refresh_token": format!("{n:w<3000}")});
+        w.admin(
+            Method::POST,
+            &path,
+            json!({"grants": Vec::from_iter((0..count).map(grant))}),
+        )
+    };
+
+    refused(import(500).await, 400, "invalid-argument");
+    assert_eq!(done(import(250).await)["imported"], 250);
+}
+
+#[tokio::test]
 async fn a_deletion_revokes_the_grant_with_the_newest_secret_and_loses_none_in_vain() {
     let w = World::start().await;
     done(w.import(&["ann", "bob", "eve"]).await);
