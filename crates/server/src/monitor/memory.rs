@@ -7,6 +7,8 @@
 use std::fs;
 use std::path::Path;
 
+use evermint_core::record::Key;
+use evermint_core::state::State;
 use evermint_proto::v1::ClusterCheck;
 
 use super::warning;
@@ -15,34 +17,89 @@ use super::warning;
 /// needs memory on top, and all replicas would run out of it together.
 const WARNING_PERCENT: u64 = 70;
 
+/// What a replica needs besides its records.
+const BASE_BYTES: u64 = 120 << 20;
+
+/// What a credential and its entries in the indexes need in memory beyond its encoded size.
+const CREDENTIAL_OVERHEAD_BYTES: u64 = 700;
+
+/// What a sandbox needs, with its entries in the indexes.
+const SANDBOX_BYTES: u64 = 1_000;
+
+/// The number of credentials from whose size that of all is estimated.
+const SAMPLED_CREDENTIALS: usize = 200;
+
 /// The resident size of this process and its limit, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Memory {
     used: u64,
     limit: u64,
+    /// The estimated size of the credentials and sandboxes; 0 if a second copy would fit in any case.
+    records: u64,
 }
 
 impl Memory {
     /// Reads the kernel's files below `root`. Blocks.
-    pub(super) fn measure(root: &Path) -> Option<Self> {
+    pub(super) fn measure(root: &Path, state: &State) -> Option<Self> {
         let used = kib_field(&root.join("proc/self/status"), "VmRSS:")?;
         let machine = kib_field(&root.join("proc/meminfo"), "MemTotal:");
         let limit = cgroup_limit(root).into_iter().chain(machine).min()?;
-        Some(Self { used, limit })
+        let records = if used > limit / 2 {
+            estimate_record_bytes(state)
+        } else {
+            0
+        };
+        Some(Self {
+            used,
+            limit,
+            records,
+        })
+    }
+
+    /// The peak while the replica receives a snapshot in which every credential has changed, as
+    /// after a key rotation. By then it owns no shards, so their memory is free.
+    fn snapshot_peak(self) -> u64 {
+        self.used.min(BASE_BYTES + self.records) + self.records
+    }
+
+    fn finding(self) -> Option<String> {
+        let usage = format!(
+            "the replica uses {} of its {} MiB of memory",
+            self.used >> 20,
+            self.limit >> 20
+        );
+        if self.used > self.limit / 100 * WARNING_PERCENT {
+            return Some(usage);
+        }
+        let peak = self.snapshot_peak();
+        (peak > self.limit).then(|| {
+            format!(
+                "{usage}, and can need about {} MiB to catch up after an absence",
+                peak >> 20
+            )
+        })
     }
 }
 
+fn estimate_record_bytes(state: &State) -> u64 {
+    let count = state.credentials.len();
+    let step = (count / SAMPLED_CREDENTIALS).max(1);
+    let sampled = state.credentials.keys().step_by(step);
+    let records = sampled.filter_map(|id| state.record(&Key::Credential(id.clone())));
+    let sampled_bytes: u64 = records.map(|record| record.len() as u64).sum();
+    let encoded = sampled_bytes * count as u64 / count.div_ceil(step).max(1) as u64;
+
+    // The allocator rounds a size up by an eighth on average.
+    encoded
+        + encoded / 8
+        + count as u64 * CREDENTIAL_OVERHEAD_BYTES
+        + state.sandboxes.len() as u64 * SANDBOX_BYTES
+}
+
 pub(super) fn check(memory: Option<Memory>) -> ClusterCheck {
-    let high = memory.filter(|memory| memory.used > memory.limit / 100 * WARNING_PERCENT);
     warning(
         "memory",
-        high.map(|Memory { used, limit }| {
-            format!(
-                "the replica uses {} of its {} MiB of memory",
-                used >> 20,
-                limit >> 20
-            )
-        }),
+        memory.and_then(Memory::finding),
         "raise the memory limit of all replicas; each holds the whole state",
     )
 }
@@ -106,7 +163,7 @@ mod tests {
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(path, text).unwrap();
         }
-        check(Memory::measure(root.path())).finding
+        check(Memory::measure(root.path(), &State::default())).finding
     }
 
     const WARNING: &str = "the replica uses 800 of its 1024 MiB of memory";
@@ -162,9 +219,28 @@ mod tests {
     }
 
     #[test]
+    fn a_limit_without_room_for_a_snapshot_is_found_below_seventy_percent() {
+        let finding = |used: u64, records: u64| {
+            let memory = Memory {
+                used: used << 20,
+                limit: 1 << 30,
+                records: records << 20,
+            };
+            memory.finding().unwrap_or_default()
+        };
+
+        assert_eq!(finding(700, 400), "");
+        assert_eq!(
+            finding(650, 500),
+            "the replica uses 650 of its 1024 MiB of memory, and can need about 1120 MiB to catch up after an absence"
+        );
+        assert_eq!(finding(520, 500), "");
+    }
+
+    #[test]
     #[cfg(target_os = "linux")]
     fn the_kernel_reports_the_memory_of_this_process() {
-        let memory = Memory::measure(Path::new("/")).unwrap();
+        let memory = Memory::measure(Path::new("/"), &State::default()).unwrap();
         assert!(
             1 << 20 < memory.used && memory.used < memory.limit,
             "{memory:?}"

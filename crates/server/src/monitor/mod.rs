@@ -159,7 +159,7 @@ impl Monitor {
             self.node.disk_bytes(),
         );
         let (calls, dropped) = (&self.api.requests, &self.api.dropped_connections);
-        let memory = Memory::measure(Path::new("/"));
+        let memory = Memory::measure(Path::new("/"), &state);
 
         let mut samples = self.samples();
         (samples.space, samples.store_bytes) = disk;
