@@ -5,8 +5,8 @@
 Each program gets a cluster of its own with one connector. The run imports the users, measures the idle and the busy cluster, and then
 injects each fault under load. It fails if a read gets a wrong token, or if two requests for one grant overlap. Needs root.
 
-With --sandboxes, two shared agents serve that many sandboxes too, through the expiry of their login and the loss of a replica. With
---chart, the replicas have TLS and scheduled backups, and the run fails if one of them exceeds the chart's memory limit.
+With --sandboxes, two shared agents serve that many sandboxes too, while their login expires, and a replica is lost or short of CPU time.
+With --chart, the replicas have TLS and scheduled backups, and the run fails if one of them exceeds the chart's memory limit.
 """
 
 import argparse
@@ -24,7 +24,7 @@ from .cluster import Cluster
 from .faults import FAULTS, upgrade
 from .fleet import Fleet
 from .http import request
-from .issuer import Issuer
+from .issuer import REFRESH_TOKEN_BYTES, Issuer
 from .site import Site
 
 ISSUER_PORT = 27099
@@ -46,6 +46,7 @@ async def measure_fleet(site: Site, fleet: Fleet, args: argparse.Namespace) -> N
         "first calls": lambda: fleet.start(args.sandboxes, args.idle_sandboxes),
         "login expires": fleet.expire_login,
         "replica frozen": lambda: fleet.freeze_replica(max(1, args.sandboxes // 10)),
+        "replica starved": fleet.starve_replica,
     }
     for period, run_period in periods.items():
         async with site.measure(period):
@@ -94,7 +95,8 @@ async def measure(site: Site, fleet: Fleet | None, args: argparse.Namespace) -> 
 
 def run(program: Path, args: argparse.Namespace) -> dict[str, float]:
     # Each fault may import a tenth more users.
-    issuer = Issuer(args.users + args.users // 10 * len(args.fault), max(1, int(args.users * args.active)), args.lifetime, ISSUER_PORT)
+    users = args.users + args.users // 10 * len(args.fault)
+    issuer = Issuer(users, max(1, int(args.users * args.active)), args.lifetime, ISSUER_PORT, args.refresh_token_bytes)
 
     async def with_cluster(cluster: Cluster) -> dict[str, float]:
         if args.chart:
@@ -128,6 +130,7 @@ def main() -> None:
     parser.add_argument("--fault-seconds", type=float, default=120, help="how long an outage or an absence lasts")
     parser.add_argument("--every", type=float, default=50, help="seconds between two reads of an active user")
     parser.add_argument("--lifetime", type=int, default=240, help="seconds for which a token is valid")
+    parser.add_argument("--refresh-token-bytes", type=int, default=REFRESH_TOKEN_BYTES)
     parser.add_argument("--serve-option", action="append", default=[], help="for each replica, as --serve-option=--NAME=VALUE")
     parser.add_argument("--data", type=Path, default=Path("/var/tmp"), help="a directory on a real disk")
     args = parser.parse_args()

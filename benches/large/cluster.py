@@ -176,6 +176,10 @@ class Cluster:
 
         return await wait_for("a healthy cluster", leader)
 
+    async def healthy_follower(self) -> Replica:
+        leader = await self.healthy_leader()
+        return next(replica for replica in self.replicas if replica is not leader)
+
     def close(self) -> None:
         for replica in self.replicas:
             if replica.process:

@@ -12,7 +12,7 @@ from pathlib import Path
 
 from .cluster import Replica, wait_for
 from .http import request_json
-from .issuer import Mode, refresh_token
+from .issuer import Mode
 from .readers import CONNECTOR
 from .site import IMPORT_BATCH, Site
 
@@ -92,24 +92,40 @@ async def stop_all(site: Site, name: str) -> None:
 async def catch_up_slowly(has_new_disk: bool, site: Site, name: str) -> None:
     """A follower misses an import, and returns behind a link of 2 Mbit/s."""
     cluster = site.cluster
-    leader = await cluster.healthy_leader()
-    follower = next(replica for replica in cluster.replicas if replica is not leader)
+    follower = await cluster.healthy_follower()
     await cluster.stop(follower, signal.SIGTERM)
     if has_new_disk:
         shutil.rmtree(cluster.directory / f"replica-{follower.number}")
     await site.import_more_users()
-    position = (await cluster.status())["position"]
-
-    async def has_caught_up() -> bool:
-        return bool((await request_json(follower.api, "/v1/cluster"))["position"] >= position)
 
     traffic_control("qdisc add dev lo root handle 1: htb")
     traffic_control("class add dev lo parent 1: classid 1:1 htb rate 2mbit")
     traffic_control(f"filter add dev lo parent 1: protocol ip u32 match ip dport {follower.peer} 0xffff flowid 1:1")
     async with site.measure(name):
-        await cluster.start(follower)
-        await wait_for("the follower", has_caught_up)
+        await start_and_catch_up(site, follower)
     traffic_control("qdisc del dev lo root")
+
+
+async def miss_key_rotation(site: Site, name: str) -> None:
+    """A follower misses a change of every credential, so that its snapshot shares nothing with its state."""
+    follower = await site.cluster.healthy_follower()
+    await site.cluster.stop(follower, signal.SIGTERM)
+    await site.cluster.run("keys", "rotate", "--wait=30m")
+    await asyncio.sleep(site.fault_seconds)
+    async with site.measure(name):
+        await start_and_catch_up(site, follower)
+        await asyncio.sleep(RECOVERY_SECONDS)
+    site.note(f"{name}: the follower's peak MiB", follower.memory_mib("VmHWM"))
+
+
+async def start_and_catch_up(site: Site, follower: Replica) -> None:
+    position = (await site.cluster.status())["position"]
+
+    async def has_caught_up() -> bool:
+        return bool((await request_json(follower.api, "/v1/cluster"))["position"] >= position)
+
+    await site.cluster.start(follower)
+    await wait_for("the follower", has_caught_up)
 
 
 def traffic_control(words: str) -> None:
@@ -128,7 +144,7 @@ async def erase(site: Site, name: str) -> None:
 
 async def import_known_tokens(site: Site, name: str) -> None:
     idle_users = range(site.issuer.active, site.issuer.active + IMPORT_BATCH)
-    lines = [json.dumps({"user": f"other-{n}", "refresh_token": refresh_token(n, 0)}) for n in idle_users]
+    lines = [json.dumps({"user": f"other-{n}", "refresh_token": site.issuer.refresh_token(n, 0)}) for n in idle_users]
     (site.cluster.directory / "known.jsonl").write_text("\n".join(lines))
     async with site.measure(name):
         await site.cluster.run("connector", "import", CONNECTOR, "known.jsonl", expected_code=1)
@@ -154,6 +170,7 @@ FAULTS: dict[str, Callable[[Site, str], Coroutine[None, None, None]]] = {
     "new-secret": partial(command, f"connector update {CONNECTOR} --credential client_secret=made-up-2"),
     "shorter-keep-alive": partial(command, f"connector update {CONNECTOR} --keep-alive 3d"),
     "key-rotation": partial(command, "keys rotate --wait=30m"),
+    "missed-key-rotation": miss_key_rotation,
     "erasure": erase,
     "known-tokens": import_known_tokens,
     "overdue-import": import_overdue,

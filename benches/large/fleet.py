@@ -1,18 +1,21 @@
 """Sandboxes behind shared agents that log in with an identity token, and the events that reach all of them at once."""
 
 import asyncio
+import json
 import re
 import signal
 import subprocess
 import time
 from collections.abc import Awaitable, Callable, Iterable
+from contextlib import closing
 from functools import partial
+from itertools import cycle, islice
 from pathlib import Path
 from typing import TypeVar
 
 from . import identity
 from .cluster import Cluster, Replica, wait_for
-from .http import request, request_json
+from .http import connect, exchange, request
 
 T = TypeVar("T")
 
@@ -26,6 +29,10 @@ OVERLAP_SECONDS = 10
 DETECTION_SECONDS = 10
 # The longest wait for a deletion to take effect, and for watches to return.
 PATIENCE_SECONDS = 90
+# How long a replica is short of CPU time before something changes.
+STARVED_SECONDS = 20
+# The number of sandboxes that are asked whether a change has arrived.
+SAMPLE = 200
 
 
 async def in_parallel(work: Callable[[T], Awaitable[object]], items: Iterable[T]) -> None:
@@ -68,8 +75,8 @@ class Fleet:
             f"client create agents --agent --issuer {identity.URL} --audience {identity.AUDIENCE} --claim sub={identity.SUBJECT}",
         ):
             await self.cluster.run(*command.split())
-        await in_parallel(lambda _: self.register(), range(idle))
-        await self.add_running(running)
+        await self.register(idle, will_run=False)
+        await self.register(running, will_run=True)
         await self.restart_agents()
 
         cpu_seconds, began = -self.cluster.cpu_seconds(), time.monotonic()
@@ -78,22 +85,23 @@ class Fleet:
         cpu_seconds += self.cluster.cpu_seconds()
         return figures | {"CPU ms of the replicas per call": cpu_seconds * 1000 / running}
 
-    async def register(self) -> int:
-        number, self.registered = self.registered, self.registered + 1
-        sandbox = {"name": f"task-{number}", "providers": ["keyed"], "ttl_ms": DAY_SECONDS * 1000}
-        await request(self.cluster.serving()[0].api, "/v1/sandboxes", sandbox)
-        return number
+    async def register(self, count: int, *, will_run: bool) -> range:
+        """Creates sandboxes, and returns their numbers."""
+        numbers = range(self.registered, self.registered + count)
+        self.registered, remaining = numbers.stop, iter(numbers)
 
-    async def add_running(self, count: int) -> list[int]:
-        numbers = []
+        # A TLS handshake for each request would cost more than the sandbox.
+        async def over_one_connection(replica: Replica) -> None:
+            connection = await connect(replica.api)
+            with closing(connection[1]):
+                for number in remaining:
+                    sandbox = {"name": f"task-{number}", "providers": ["keyed"], "ttl_ms": DAY_SECONDS * 1000}
+                    await exchange(connection, "/v1/sandboxes", sandbox)
+                    if will_run:
+                        response = await exchange(connection, f"/v1/sandboxes/task-{number}/secret", {"workspace": "default"})
+                        self.secrets[number] = json.loads(response)["secret"]
 
-        async def add(_: int) -> None:
-            number = await self.register()
-            path = f"/v1/sandboxes/task-{number}/secret"
-            self.secrets[number] = (await request_json(self.cluster.serving()[0].api, path, {"workspace": "default"}))["secret"]
-            numbers.append(number)
-
-        await in_parallel(add, range(count))
+        await in_parallel(over_one_connection, islice(cycle(self.cluster.serving()), PARALLEL_REQUESTS))
         return numbers
 
     async def restart_agents(self, first_program: Path | None = None) -> None:
@@ -107,10 +115,14 @@ class Fleet:
             self.agents.append(self.cluster.spawn_client(f"agent-{number}", command.split(), program))
             await wait_for(f"agent {number}", partial(request, port + 1, "/readyz"))
 
+    async def models(self, number: int) -> bytes:
+        """The agent answers this itself, so no API is needed."""
+        return await request(FIRST_AGENT_PORT + 10 * (number % AGENTS), "/v1/models", bearer=self.secrets[number])
+
     async def call(self, number: int) -> bool:
-        """Whether the sandbox can list its models. The agent answers that itself, so no API is needed."""
+        """Whether the sandbox can list its models."""
         try:
-            await request(FIRST_AGENT_PORT + 10 * (number % AGENTS), "/v1/models", bearer=self.secrets[number])
+            await self.models(number)
         except OSError:
             return False
         return True
@@ -172,10 +184,9 @@ class Fleet:
 
     async def freeze_replica(self, new_sandboxes: int) -> dict[str, float]:
         """Freezes a follower, as if its machine were lost. New sandboxes start meanwhile, and then it comes back."""
-        leader = await self.cluster.healthy_leader()
-        frozen = next(replica for replica in self.cluster.replicas if replica is not leader)
+        frozen = await self.cluster.healthy_follower()
         assert frozen.process
-        new = await self.add_running(new_sandboxes)
+        new = await self.register(new_sandboxes, will_run=True)
 
         frozen.is_serving = False
         frozen.process.send_signal(signal.SIGSTOP)
@@ -183,20 +194,64 @@ class Fleet:
         figures = await self.call_each(new)
         figures["seconds for which a deleted sandbox can call"] = await self.seconds_to_cut_off()
 
-        async def has_its_share() -> bool:
-            return await watches(frozen) > len(self.secrets) / 5
-
         # The watches that it had before it froze still count for a moment.
         frozen.process.send_signal(signal.SIGCONT)
         frozen.is_serving = True
         await asyncio.sleep(DETECTION_SECONDS)
-        figures["seconds until it has a fifth of the watches"] = DETECTION_SECONDS + await seconds_until(has_its_share)
+        figures["seconds until it has a fifth of the watches"] = DETECTION_SECONDS + await seconds_until(partial(self.has_its_share, frozen))
         return figures
+
+    async def starve_replica(self) -> dict[str, float]:
+        """Lets a follower run for a twentieth of the time, and then changes the model of all sandboxes."""
+        starved = await self.cluster.healthy_follower()
+        starved.is_serving = False
+        throttling = asyncio.ensure_future(throttle(starved))
+        try:
+            await asyncio.sleep(STARVED_SECONDS)
+            figures = {"watches that it has kept": await watches(starved)}
+            figures["seconds until the sandboxes have a new model"] = await self.seconds_to_change_model()
+            figures |= await self.call_each(self.secrets)
+        finally:
+            throttling.cancel()
+
+        starved.is_serving = True
+        figures["seconds until it has a fifth of the watches"] = await seconds_until(partial(self.has_its_share, starved))
+        return figures
+
+    async def seconds_to_change_model(self) -> float:
+        model = f"model-{time.time_ns()}"
+        behind = set(sorted(self.secrets)[:: max(1, len(self.secrets) // SAMPLE)])
+
+        async def ask(number: int) -> None:
+            if model.encode() in await self.models(number):
+                behind.remove(number)
+
+        async def have_it() -> bool:
+            await in_parallel(ask, list(behind))
+            return not behind
+
+        await self.cluster.run("inference", "set", "--provider", "keyed", "--model", model, "--no-check")
+        return await seconds_until(have_it)
+
+    async def has_its_share(self, replica: Replica) -> bool:
+        return await watches(replica) > len(self.secrets) / 5
 
     def close(self) -> None:
         for agent in self.agents:
             agent.kill()
             agent.wait()
+
+
+async def throttle(replica: Replica) -> None:
+    """Lets it run for 5 ms in every 100, until this is cancelled."""
+    assert replica.process
+    while True:
+        replica.process.send_signal(signal.SIGSTOP)
+        try:
+            await asyncio.sleep(0.095)
+        finally:
+            replica.process.send_signal(signal.SIGCONT)
+        await asyncio.sleep(0.005)
 
 
 async def watches(replica: Replica) -> float:

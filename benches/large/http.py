@@ -7,11 +7,13 @@ import ssl
 from contextlib import closing
 from typing import Any
 
+Connection = tuple[asyncio.StreamReader, asyncio.StreamWriter]
+
 # The ports that use TLS, each with the CA of its certificate.
 TLS_PORTS: dict[int, ssl.SSLContext] = {}
 
 
-async def connect(port: int, source: str = "127.0.0.1") -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+async def connect(port: int, source: str = "127.0.0.1") -> Connection:
     return await asyncio.open_connection("127.0.0.1", port, local_addr=(source, 0), ssl=TLS_PORTS.get(port))
 
 
@@ -26,23 +28,29 @@ def status_of(head: bytes) -> int:
     return int(head.split(maxsplit=2)[1])
 
 
-async def request(port: int, path: str, body: object = None, bearer: str = "") -> bytes:
-    """Sends one request on a new connection. Raises `OSError` unless it succeeds."""
-    text = json.dumps(body) if body else ""
-    reader, writer = await connect(port)
-    with closing(writer):
-        headers = f"host: 127.0.0.1:{port}\r\ncontent-type: application/json\r\ncontent-length: {len(text)}"
-        if bearer:
-            headers += f"\r\nauthorization: Bearer {bearer}"
-        writer.write(f"{'POST' if body else 'GET'} {path} HTTP/1.1\r\n{headers}\r\n\r\n{text}".encode())
-        try:
-            head, response = await read_message(reader)
-        except asyncio.IncompleteReadError as error:
-            raise OSError(f"{path}: the connection was closed") from error
+async def exchange(connection: Connection, path: str, body: object = None, bearer: str = "") -> bytes:
+    """Sends one request. Raises `OSError` unless it succeeds."""
+    reader, writer = connection
+    text, port = json.dumps(body) if body else "", writer.get_extra_info("peername", ("", 0))[1]
+    headers = f"host: 127.0.0.1:{port}\r\ncontent-type: application/json\r\ncontent-length: {len(text)}"
+    if bearer:
+        headers += f"\r\nauthorization: Bearer {bearer}"
+    writer.write(f"{'POST' if body else 'GET'} {path} HTTP/1.1\r\n{headers}\r\n\r\n{text}".encode())
+    try:
+        head, response = await read_message(reader)
+    except asyncio.IncompleteReadError as error:
+        raise OSError(f"{path}: the connection was closed") from error
 
     if status_of(head) != 200:
         raise OSError(f"{path}: {status_of(head)} {response[:300]!r}")
     return response
+
+
+async def request(port: int, path: str, body: object = None, bearer: str = "") -> bytes:
+    """Like `exchange`, on a new connection."""
+    connection = await connect(port)
+    with closing(connection[1]):
+        return await exchange(connection, path, body, bearer)
 
 
 async def request_json(port: int, path: str, body: object = None) -> Any:

@@ -18,6 +18,7 @@ from .http import read_message
 
 RESPONSE_SECONDS = 0.1
 ACCESS_TOKEN_BYTES = 900
+REFRESH_TOKEN_BYTES = 100
 
 
 class Mode(enum.IntEnum):
@@ -30,10 +31,6 @@ class Mode(enum.IntEnum):
     HANGS = 4
 
 
-def refresh_token(user: int, generation: int) -> str:
-    return f"rt-{user}-{generation}-".ljust(100, "r")
-
-
 def parse_access_token(token: str) -> tuple[int, int, float]:
     """Returns its user, generation and expiry."""
     _, user, generation, expires_at, _ = token.split("~")
@@ -41,8 +38,8 @@ def parse_access_token(token: str) -> tuple[int, int, float]:
 
 
 class Issuer:
-    def __init__(self, users: int, active: int, lifetime: int, port: int) -> None:
-        self.active, self.lifetime, self.port = active, lifetime, port
+    def __init__(self, users: int, active: int, lifetime: int, port: int, refresh_token_bytes: int = REFRESH_TOKEN_BYTES) -> None:
+        self.active, self.lifetime, self.port, self.refresh_token_bytes = active, lifetime, port, refresh_token_bytes
         self.url = f"http://127.0.0.1:{port}"
 
         self.mode = multiprocessing.RawValue(ctypes.c_int)
@@ -56,6 +53,9 @@ class Issuer:
 
         self.process = multiprocessing.get_context("fork").Process(target=lambda: asyncio.run(self.serve()), daemon=True)
         self.process.start()
+
+    def refresh_token(self, user: int, generation: int) -> str:
+        return f"rt-{user}-{generation}-".ljust(self.refresh_token_bytes, "w")
 
     async def serve(self) -> None:
         while True:
@@ -111,5 +111,5 @@ class Issuer:
             "access_token": access_token,
             "token_type": "Bearer",
             "expires_in": lifetime,
-            "refresh_token": refresh_token(user, generation + 1),
+            "refresh_token": self.refresh_token(user, generation + 1),
         }

@@ -9,10 +9,11 @@ from contextlib import asynccontextmanager
 
 from .cluster import Cluster, wait_for
 from .http import request_json
-from .issuer import Issuer, refresh_token
+from .issuer import Issuer
 from .readers import CONNECTOR, Readers, Tally, user_id
 
 IMPORT_BATCH = 500
+IMPORT_BYTES = 500_000
 KINDS = ["valid", "expired", "first"]
 
 
@@ -39,9 +40,10 @@ class Site:
 
     async def import_users(self, users: range, last_used_at: float | None = None) -> None:
         more = {} if last_used_at is None else {"last_used_at_ms": int(last_used_at * 1000)}
-        for first in range(0, len(users), IMPORT_BATCH):
-            batch = users[first : first + IMPORT_BATCH]
-            await self.import_grants([{"user": user_id(n), "refresh_token": refresh_token(n, 0), **more} for n in batch])
+        step = min(IMPORT_BATCH, IMPORT_BYTES // self.issuer.refresh_token_bytes)
+        for first in range(0, len(users), step):
+            batch = users[first : first + step]
+            await self.import_grants([{"user": user_id(n), "refresh_token": self.issuer.refresh_token(n, 0), **more} for n in batch])
 
     async def import_more_users(self, last_used_at: float | None = None) -> None:
         """Adds a tenth of the original number."""

@@ -1,4 +1,4 @@
-"""Checks shared agents through the expiry of their login, and through the loss and the return of a replica.
+"""Checks shared agents through the expiry of their login, the loss and the return of a replica, and its lack of CPU time.
 
     PYTHONPATH=benches unshare --net python3 tests/chaos/many_sandboxes.py PROGRAM
 
@@ -18,6 +18,8 @@ from large.fleet import PATIENCE_SECONDS, Fleet
 
 SANDBOXES = 200
 NEW_SANDBOXES = 40
+# A replica reports an overload only with 256 watches or more.
+MORE_SANDBOXES = 1000
 # G21
 REVOCATION_SECONDS = 2
 # A request to the frozen replica would wait for three seconds.
@@ -33,13 +35,17 @@ async def promises(cluster, fleet):
     first = await fleet.start(SANDBOXES, idle=0)
     frozen = await fleet.freeze_replica(NEW_SANDBOXES)
     expired = await fleet.expire_login(hides_next_token=True)
-    print(f"first calls: {first}\nfrozen replica: {frozen}\nexpired login: {expired}")
+    more = await fleet.call_each(await fleet.register(MORE_SANDBOXES, will_run=True))
+    starved = await fleet.starve_replica()
+    print(f"first calls: {first}\nfrozen replica: {frozen}\nexpired login: {expired}\nstarved replica: {starved}")
     return {
-        "no call fails": not any(figures["failed calls"] for figures in (first, frozen, expired)),
+        "no call fails": not any(figures["failed calls"] for figures in (first, frozen, expired, more, starved)),
         "new sandboxes do not wait for a lost replica": frozen["longest call, seconds"] < FIRST_CALL_SECONDS,
         "a deletion takes effect without that replica": frozen[CUT_OFF] < REVOCATION_SECONDS,
         "watches spread again": frozen["seconds until it has a fifth of the watches"] < PATIENCE_SECONDS,
         "a deletion takes effect while the login expires": expired[CUT_OFF] < REVOCATION_SECONDS,
+        "watches leave a replica that is short of CPU time": starved["watches that it has kept"] == 0,
+        "they return when it has enough": starved["seconds until it has a fifth of the watches"] < PATIENCE_SECONDS,
     }
 
 
