@@ -69,8 +69,7 @@ keys rotate --wait
 keys rotate-signing-key
 audit verify
 """
-# These commands exist from 0.1.2 on.
-LATER_COMMANDS = f"""
+CONNECTOR_COMMANDS = f"""
 webhook update app --rotate-secret
 webhook list
 {CONNECTOR}
@@ -91,7 +90,6 @@ diff -f {HERE}/declared.yaml
 apply -f {HERE}/declared.yaml
 export
 """
-# These commands exist from 0.1.3 on.
 IDENTITY_COMMANDS = """
 whoami
 workspace list
@@ -113,7 +111,6 @@ cluster identity export --out public
 cluster identity get
 cluster identity activate
 """
-# These options exist from 0.1.4 on.
 GATEWAY_COMMANDS = """
 provider create corp --type openai --credential OPENAI_API_KEY=key
 inference set corp.local --provider corp --model chat --url https://gateway.example.com/v1 --protocol openai \
@@ -125,7 +122,6 @@ sandbox delete fenced
 inference delete corp.local
 provider delete corp
 """
-# These options exist from 0.1.8 on.
 BACKEND_COMMANDS = """
 client create backend --backend --connector crm --provider model
 client get backend
@@ -137,7 +133,6 @@ sandbox get ruled
 sandbox delete ruled
 provider delete tools
 """
-# These commands exist from 0.1.9 on.
 USER_KEY_COMMANDS = """
 connector create own --type openai --connect-url https://app.example/key
 connector set-key own --user u-1 --key made-up-key
@@ -146,6 +141,12 @@ connector get own --user u-1
 connector connections own
 connector disconnect own --user u-1
 connector delete own
+"""
+PERSON_COMMANDS = """
+person add alice --role editor@team --out personal-token
+person update alice --ttl 9d
+person list
+person remove alice
 """
 JSON_PATHS = """
 providers providers/user providers/user/refreshes refreshes revocations webhooks routes audit cluster keys clients
@@ -182,32 +183,30 @@ def answers(program: Path) -> Iterator[str]:
         replica = Replica(program, home / "data", issuer)
         stack.callback(replica.kill)
         # The cluster's own certificates, for join tokens.
-        replica.start_cluster("--peer-tls=built-in" if replica.is_first_release else "--join-token-file=absent")
+        replica.start_cluster("--join-token-file=absent")
         # First, since it connects to the issuers of all providers.
         yield from _commands(replica, "doctor")
         replica.add_grant("user")
         yield from _commands(replica, COMMANDS)
-        if replica.has_connectors:
-            yield from _commands(replica, f"webhook create app --url {IDP}/events")
-            # The time of the first delivery is part of later answers.
-            eventually("a delivery", lambda: replica.json("webhook list")["webhooks"][0]["delivered_at"] is not None)
-            yield from _commands(replica, LATER_COMMANDS)
-            yield from _json_api(replica)
-        if replica.has_identity:
-            yield from _commands(replica, IDENTITY_COMMANDS)
-        if replica.has_model_gateways:
-            yield from _commands(replica, GATEWAY_COMMANDS)
-        if replica.has_backends:
-            yield from _commands(replica, BACKEND_COMMANDS)
-        if replica.has_user_keys:
-            yield from _commands(replica, USER_KEY_COMMANDS)
+        yield from _commands(replica, f"webhook create app --url {IDP}/events")
+        # The time of the first delivery is part of later answers.
+        eventually("a delivery", lambda: replica.json("webhook list")["webhooks"][0]["delivered_at"] is not None)
+        yield from _commands(replica, CONNECTOR_COMMANDS)
+        yield from _json_api(replica)
+        for lines in IDENTITY_COMMANDS, GATEWAY_COMMANDS, BACKEND_COMMANDS, USER_KEY_COMMANDS:
+            yield from _commands(replica, lines)
         yield from _profiles(replica)
-        if not replica.is_first_release:
-            yield from _replica_routes(replica)
-            # Its wrong logins reach the audit trail after a delay.
-            eventually("a denied call", lambda: '"since_ms"' in replica.call("audit --limit 1000 -o json").stdout)
+        yield from _replica_routes(replica)
+        # Its wrong logins reach the audit trail after a delay.
+        eventually("a denied call", lambda: '"since_ms"' in replica.call("audit --limit 1000 -o json").stdout)
         yield from _agent(replica, stack)
         yield from _commands(replica, DELETIONS)
+
+        replica.kill()
+        replica.require_admin_token()
+        replica.start("--join-token-file=absent")
+        replica.wait_until_ready()
+        yield from _commands(replica, PERSON_COMMANDS)
 
 
 def _commands(replica: Replica, lines: str) -> Iterator[str]:
@@ -222,8 +221,7 @@ def _commands(replica: Replica, lines: str) -> Iterator[str]:
 
 def _profiles(replica: Replica) -> Iterator[str]:
     """The built-in profiles with their variables, and every field that an export has after an import."""
-    if not replica.is_first_release:
-        replica.call(f"provider profile import {HERE}/later_profile.yaml")
+    replica.call(f"provider profile import {HERE}/later_profile.yaml")
     ids = [profile["id"] for profile in replica.json("provider profile list")["profiles"]]
     exported = replica.call(f"provider profile export {' '.join(ids)}").stdout
     for profile in yaml.safe_load_all(exported):

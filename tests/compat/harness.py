@@ -21,6 +21,7 @@ from mock_http import MockHandler, MockServer
 
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parent.parent
+LAST_RELEASE = (HERE.parent / "releases.txt").read_text().split()[-1]
 # Replicas send requests for this host to the issuer on loopback, so stored data contain no port.
 IDP = "https://idp.example.com"
 TIMEOUT_SECONDS = 90
@@ -124,6 +125,7 @@ class Replica(replicas.Replica):
     def __init__(self, program: Path, data_dir: Path, issuer: Issuer, token_urls: Sequence[str] = ()) -> None:
         super().__init__(program, data_dir, [free_port() for _ in range(3)])
         self.issuer, self.token_urls = issuer, token_urls
+        self.login: list[str] = []
         # The options of 0.1.0 differ from those of all later releases.
         self.help = run(program, "serve", "--help").stdout
         self.is_first_release = "--init" in self.help
@@ -134,11 +136,12 @@ class Replica(replicas.Replica):
         self.has_backends = "--backend" in run(program, "client", "create", "--help", check=False).stdout
         self.has_user_keys = run(program, "connector", "set-key", "--help", check=False).returncode == 0
         self.has_key_commands = "--from-command" in run(program, "provider", "create", "--help").stdout
+        self.has_people = run(program, "person", "--help", check=False).returncode == 0
 
     def options(self) -> list[str]:
         overrides = ",".join(f"{IDP}/{path}={self.issuer.url}/{path}" for path in ("token", "revoke", "events"))
         overrides += "".join(f",{url}={self.issuer.url}/token" for url in self.token_urls)
-        common = [*super().options(), "--issuers-allow-endpoints=idp.example.com"]
+        common = [*super().options(), *self.login, "--issuers-allow-endpoints=idp.example.com"]
         if self.has_connectors:
             common.append(f"--login-public-url=http://{self.api}")
         if self.is_first_release:
@@ -149,6 +152,13 @@ class Replica(replicas.Replica):
             f"--admin-listen={self.admin}",
             "--raft-stable-after=500ms",
         ]
+
+    def require_admin_token(self) -> None:
+        """Turns authentication on from the next start. Without it, no person can be added."""
+        token = self.data_dir.parent / "admin-token"
+        token.write_text("made-up-admin-token-of-the-compatibility-checks")
+        token.chmod(0o600)
+        self.login = [f"--admin-token-file={token}"]
 
     def start_cluster(self, *options: str) -> None:
         """Starts a new cluster with a new key."""
@@ -182,7 +192,7 @@ class Replica(replicas.Replica):
         home = self.data_dir.parent
         # Contexts are stored in the home directory.
         env = environment() | {"HOME": str(home), "XDG_CONFIG_HOME": str(home / ".config")}
-        return run(self.program, gateway, *line.split(), check=check, cwd=home, env=env)
+        return run(self.program, gateway, *self.login, *line.split(), check=check, cwd=home, env=env)
 
     def json(self, line: str) -> Any:
         return json.loads(self.call(f"{line} -o json").stdout)

@@ -1,22 +1,24 @@
 #!/usr/bin/env python3
-"""Records the public interface of a release, or checks that the current one contains those of all releases.
+"""Records the public interface of a release, or checks that the current one contains that of the last release.
 
-An interface is a set of facts, one line each. A fact that disappears or changes fails the check; a new one passes.
+An interface is a set of facts, one line each. A new fact passes. One that disappears or changes needs an entry in
+interface/intended.toml.
 """
 
 from __future__ import annotations
 
 import argparse
+import fnmatch
 import re
 import sys
 import tempfile
+import tomllib
 from collections.abc import Iterable
 from pathlib import Path
 
 import facts
-import records
 from answers import answers
-from harness import HERE, ROOT, program_under_test, run, target_dir
+from harness import HERE, LAST_RELEASE, ROOT, program_under_test, run, target_dir
 
 RECORDS = HERE / "interface"
 
@@ -32,7 +34,7 @@ def record(args: argparse.Namespace) -> None:
     found = observe(args) | set(facts.names(args.program, args.source / "docs"))
     # A field with a type implies the field.
     found -= {fact.rsplit(" ", 1)[0] for fact in found if re.search(r" \$\S* \w+$", fact)}
-    records.write_newest(RECORDS, args.record, found)
+    (RECORDS / f"{args.record}.txt").write_text("".join(f"{fact}\n" for fact in sorted(found)))
     # The example file without its comments, and with the settings that it shows only in comments.
     example = (args.source / "deploy" / "evermint.toml").read_text()
     lines = re.findall(r"^(?:# )?(\[[a-z]+\]|[a-z_]+ = .+)$", example, flags=re.MULTILINE)
@@ -43,13 +45,7 @@ def record(args: argparse.Namespace) -> None:
 def missing_facts(args: argparse.Namespace) -> Iterable[str]:
     found = observe(args)
     code = args.program.read_bytes()
-    releases = records.read_all(RECORDS)
-    # A command that has become a hidden alias still has its help.
-    for recorded in releases.values():
-        for line in re.findall(r"^argument (evermint .*): 1$", "\n".join(sorted(recorded)), re.MULTILINE):
-            if f"command {line}" not in found and facts.accepts(args.program, line):
-                found.update(facts.commands(args.program, *line.split()[1:]))
-
+    recorded = set((RECORDS / f"{LAST_RELEASE}.txt").read_text().splitlines())
     variables = {fact.rsplit(" ", 1)[1] for fact in found if fact.startswith("variable ")}
 
     def holds(fact: str) -> bool:
@@ -65,32 +61,43 @@ def missing_facts(args: argparse.Namespace) -> Iterable[str]:
         # The program derives most variables from the names of its settings, so only its help has them in one piece.
         return kind == "name" and (rest in variables or rest.encode() in code)
 
-    for commit, recorded in releases.items():
-        yield from (f"{commit}: missing or changed: {fact}" for fact in sorted(recorded) if not holds(fact))
-        # The one kind of addition that breaks a program.
-        for fact in sorted(found.difference(recorded)):
-            kind, rest = fact.split(" ", 1)
-            if kind == "required" and f"command {rest.split(':')[0]}" in recorded:
-                yield f"{commit}: newly {fact}"
+    yield from (f"- {fact}" for fact in sorted(recorded) if not holds(fact))
+    # The one kind of addition that breaks a program.
+    for fact in sorted(found - recorded):
+        kind, rest = fact.split(" ", 1)
+        if kind == "required" and f"command {rest.split(':')[0]}" in recorded:
+            yield f"+ {fact}"
 
 
 def refused_settings(program: Path) -> Iterable[str]:
-    for path in sorted(RECORDS.glob("*.toml")):
-        with tempfile.TemporaryDirectory() as home:
-            done = run(program, "cluster", "init", "--config", path, "--data-dir", home, check=False)
-        if done.returncode != 0:
-            yield f"{path.name}: {done.stderr.strip()}"
+    example = RECORDS / f"{LAST_RELEASE}.toml"
+    with tempfile.TemporaryDirectory() as home:
+        done = run(program, "cluster", "init", "--config", example, "--data-dir", home, check=False)
+    if done.returncode != 0:
+        yield f"settings: {done.stderr.strip()}"
 
 
 def broken_messages(proto: Path) -> Iterable[str]:
     rules = '{"version": "v2", "breaking": {"use": ["PACKAGE"]}}'
-    for path in sorted(RECORDS.glob("*.binpb")):
-        with tempfile.TemporaryDirectory() as home:
-            image = Path(home, "current.binpb")
-            run("buf", "build", proto, "--output", image)
-            done = run("buf", "breaking", image, "--against", path, "--config", rules, check=False)
-        if done.returncode != 0:
-            yield f"{path.stem}: {(done.stdout + done.stderr).strip()}"
+    with tempfile.TemporaryDirectory() as home:
+        image = Path(home, "current.binpb")
+        run("buf", "build", proto, "--output", image)
+        done = run("buf", "breaking", image, "--against", RECORDS / f"{LAST_RELEASE}.binpb", "--config", rules, check=False)
+    if done.returncode != 0:
+        yield from (f"proto: {line}" for line in (done.stdout + done.stderr or "buf failed").splitlines())
+
+
+def unexplained(changes: list[str]) -> Iterable[str]:
+    """The changes that no entry of intended.toml has, and the patterns there that match none."""
+    explained = set()
+    for entry in tomllib.loads((RECORDS / "intended.toml").read_text()).get("break", []):
+        for pattern in entry["changes"]:
+            # Facts contain brackets, so only `*` and `?` are wildcards.
+            matched = fnmatch.filter(changes, pattern.replace("[", "[[]"))
+            explained.update(matched)
+            if not matched:
+                yield f"no such change: {pattern} ({entry['reason']})"
+    yield from (change for change in changes if change not in explained)
 
 
 def main() -> None:
@@ -104,8 +111,9 @@ def main() -> None:
     if args.record:
         record(args)
         return
-    problems = [*missing_facts(args), *refused_settings(args.program), *broken_messages(args.proto)]
-    print("\n".join(problems) or "the interfaces of all releases are there")
+    changes = [*missing_facts(args), *refused_settings(args.program), *broken_messages(args.proto)]
+    problems = list(unexplained(changes))
+    print(*problems, f"{len(changes)} breaks since {LAST_RELEASE}: {len(problems)} need an explanation", sep="\n")
     sys.exit(bool(problems))
 
 

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Compares what a program finds under `evermint agent run` with what it found under earlier releases.
+"""Compares what a program finds under `evermint agent run` with what it found under the last release.
 
 That is its variables, its files, the clouds' default credentials, and the form of the agent's errors. Unlike in
 interface.py, an addition is a difference too: a library may refuse a variable that it has not seen before.
@@ -23,15 +23,13 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from harness import HERE, ROOT, Issuer, Replica, program_under_test, run
+from harness import HERE, LAST_RELEASE, ROOT, Issuer, Replica, program_under_test, run
 from own_programs import PROGRAMS
 from user import PYTHON, User
 
 SNAPSHOTS = HERE / "snapshots"
 # The only reasons for a difference, as in CONTRIBUTING.md.
-PERMITTED = {"turns a failure into a success", "closes a leak", "follows a specification"}
-# The changes since these releases are older than that rule, and some of them are a "guess".
-BEFORE_THE_RULE = {"2f5462c", "f2b79f8"}
+PERMITTED = {"turns a failure into a success", "closes a leak", "follows a specification", "makes a default safe"}
 TOKEN_URLS = [
     "https://oauth2.googleapis.com/token",
     "https://login.microsoftonline.com/contoso.example/oauth2/v2.0/token",
@@ -162,8 +160,6 @@ class World:
     def _probe(self, kind: Kind, options: str) -> set[str]:
         user = User(self.replica, self.root, kind.name)
         done = user.run_agent(f"--provider p {options}", *PYTHON, "probe.py", kind.url, kind.variable)
-        if done.returncode == 2 and "unexpected argument" in done.stderr:
-            return {"this release lacks an option"}
         if done.returncode != 0:
             raise RuntimeError(f"{kind.name} {options}: {done.stderr}")
 
@@ -235,10 +231,8 @@ def write(path: Path, snapshot: Snapshot) -> None:
 
 
 def read(release: str) -> Snapshot:
-    """Set-ups that were added after a release are in a second file, which was recorded with that release's program."""
-    files = [SNAPSHOTS / f"{release}.txt", *SNAPSHOTS.glob(f"{release}-*.txt")]
     snapshot = defaultdict(set)
-    for group in "\n".join(file.read_text() for file in files).split("\n\n"):
+    for group in (SNAPSHOTS / f"{release}.txt").read_text().split("\n\n"):
         setups, *facts = group.splitlines()
         for setup in setups.strip("[]").split(", "):
             snapshot[setup].update(facts)
@@ -248,16 +242,15 @@ def read(release: str) -> Snapshot:
 def differences(old: Snapshot, new: Snapshot) -> Iterator[tuple[str, str]]:
     """Pairs of a set-up and a fact, which begins with `-` if it is gone and with `+` if it is new."""
     for setup, facts in old.items():
-        if facts != {"this release lacks an option"}:
-            yield from ((setup, f"- {fact}") for fact in facts - new.get(setup, set()))
-            yield from ((setup, f"+ {fact}") for fact in new.get(setup, set()) - facts)
+        yield from ((setup, f"- {fact}") for fact in facts - new.get(setup, set()))
+        yield from ((setup, f"+ {fact}") for fact in new.get(setup, set()) - facts)
 
 
 def _matches(text: str, patterns: list[str]) -> bool:
     return any(fnmatch.fnmatchcase(text, pattern) for pattern in patterns)
 
 
-def problems(release: str, old: Snapshot, new: Snapshot, intended: list[dict[str, Any]]) -> Iterator[str]:
+def problems(old: Snapshot, new: Snapshot, intended: list[dict[str, Any]]) -> Iterator[str]:
     unexplained, used = defaultdict(list), set()
     for setup, change in differences(old, new):
         reasons = {
@@ -268,27 +261,23 @@ def problems(release: str, old: Snapshot, new: Snapshot, intended: list[dict[str
             unexplained[change].append(setup)
 
     for change in sorted(unexplained, key=lambda change: change[2:]):
-        yield f"since {release}: {change}\n    in {', '.join(sorted(unexplained[change]))}"
-    yield from (f"since {release}: no such difference: {entry['reason']}" for entry in intended if entry["reason"] not in used)
+        yield f"{change}\n    in {', '.join(sorted(unexplained[change]))}"
+    yield from (f"no such difference: {entry['reason']}" for entry in intended if entry["reason"] not in used)
 
 
-def faults_of_entry(release: str, entry: dict[str, Any]) -> Iterator[str]:
+def faults_of_entry(entry: dict[str, Any]) -> Iterator[str]:
     """An entry names which of the permitted changes it is, and a test as `FILE::NAME`."""
-    kind = entry.get("kind")
-    if kind == "guess" and release in BEFORE_THE_RULE:
-        return
-
-    if kind not in PERMITTED:
-        yield f"since {release}: `kind` is none of {sorted(PERMITTED)}: {entry['reason']}"
+    if entry.get("kind") not in PERMITTED:
+        yield f"`kind` is none of {sorted(PERMITTED)}: {entry['reason']}"
     file, _, name = entry.get("test", "").partition("::")
     if not (name and (ROOT / file).is_file() and re.search(rf"\b(fn|def) {re.escape(name)}\(", (ROOT / file).read_text())):
-        yield f"since {release}: `test` names no test: {entry['reason']}"
+        yield f"`test` names no test: {entry['reason']}"
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--record", metavar="COMMIT", help="record a release, instead of checking")
-    parser.add_argument("--against", metavar="COMMIT", help="list all differences from a release, also the intended ones")
+    parser.add_argument("--all", action="store_true", help="also list the intended differences")
     parser.add_argument("--program", type=Path, default=program_under_test())
     args = parser.parse_args()
 
@@ -297,20 +286,9 @@ def main() -> None:
         write(SNAPSHOTS / f"{args.record}.txt", current)
         return
 
-    if args.against:
-        found = list(problems(args.against, read(args.against), current, []))
-    else:
-        # Each release is compared with the next one, and the last one with this build.
-        intended = tomllib.loads((SNAPSHOTS / "intended.toml").read_text())
-        releases = intended["releases"]
-        chain = [*(read(release) for release in releases), current]
-        found = [
-            problem
-            for release, old, new in zip(releases, chain, chain[1:], strict=False)
-            for problem in problems(release, old, new, intended.get("since", {}).get(release, []))
-        ]
-        for release, entries in intended.get("since", {}).items():
-            found += [fault for entry in entries for fault in faults_of_entry(release, entry)]
+    intended = [] if args.all else tomllib.loads((SNAPSHOTS / "intended.toml").read_text()).get("difference", [])
+    found = list(problems(read(LAST_RELEASE), current, intended))
+    found += [fault for entry in intended for fault in faults_of_entry(entry)]
 
     judged = sum(map(len, current.values()))
     print(*found, f"compared {judged} facts in {len(current)} set-ups: {len(found)} need an explanation", sep="\n")

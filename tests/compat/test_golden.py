@@ -13,6 +13,7 @@ from harness import HERE, Issuer, Replica, eventually, program_under_test, run
 
 PROGRAM = program_under_test()
 POSTCARD = "44ad7b5"
+LOG_IN_STORE = {"21c7661", "8c0609e"}
 IN_PLACE = sorted({p.name.split(".")[0] for p in (HERE / "golden").glob("*.tar.gz")} - {POSTCARD})
 
 
@@ -107,6 +108,8 @@ class GoldenCase(unittest.TestCase):
             self.assertIn("get_secret", rules)
         if self.expected.get("has_user_keys"):
             self.assertIn("user-key", replica.call("sandbox bundle keyed --reveal -o json").stdout)
+        if self.expected.get("has_people"):
+            self.assertRegex(replica.call("person list").stdout, "alice .*editor@team")
 
         replica.call("audit verify")
         records = [json.loads(line) for line in replica.call("audit export").stdout.splitlines()]
@@ -158,6 +161,42 @@ class InPlace(GoldenCase):
                     for replica in replicas:
                         replica.wait_until_ready(len(replicas))
                     self.assert_whole(replicas[0])
+
+    def test_the_log_of_each_release_gives_its_state_again_without_the_store(self):
+        """As after a crash, the old rules of `apply` have to produce the same audit records, with their digests."""
+        for commit in sorted(set(IN_PLACE) - LOG_IN_STORE):
+            with self.subTest(commit=commit):
+                self.unpack(commit, "one")
+                [directory] = self.directories
+                # One archive has no store.
+                shutil.rmtree(directory / "raft", ignore_errors=True)
+                self.assertFalse((directory / "raft").exists())
+                replica = self.replica(directory)
+                replica.start()
+                replica.wait_until_ready()
+                self.assert_whole(replica)
+
+    def test_a_conversion_of_the_log_that_is_interrupted_on_either_side_of_its_commit_loses_nothing(self):
+        self.unpack("8c0609e", "one")
+        [directory] = self.directories
+        shutil.copytree(directory / "raft", self.home / "old-store")
+        replica = self.replica(directory)
+
+        # Before the commit, any of the new files may be incomplete.
+        for name in "log/head", "log/00000000000000000002.log", "raft.copy/db", "checkpoint":
+            (directory / name).parent.mkdir(exist_ok=True)
+            (directory / name).write_text("incomplete")
+        replica.start()
+        replica.wait_until_ready()
+        eventually("the answer in the journal", lambda: replica.refresh("journalled")["generation"] >= 2)
+        replica.kill()
+
+        # After it, the old store may still be there.
+        shutil.rmtree(directory / "raft", ignore_errors=True)
+        (self.home / "old-store").rename(directory / "raft")
+        replica.start()
+        replica.wait_until_ready()
+        self.assert_whole(replica)
 
     def test_the_backup_of_each_release_is_restored(self):
         for commit in IN_PLACE:

@@ -32,6 +32,8 @@ def start(program: Path, home: Path, size: int, issuer: Issuer, stack: ExitStack
     config.write_text('[cluster]\nshards = 16\naudit_max_age = "36500d"\n')
     for n, replica in enumerate(replicas):
         stack.callback(replica.kill)
+        if replica.has_people:
+            replica.require_admin_token()
         options = [f"--config={config}"]
         if size > 1:
             options.append(f"--join-token-file={home}/{n}.join")
@@ -122,6 +124,8 @@ def fill(replica: Replica, deletes: bool) -> None:
         replica.call("connector create own --type openai")
         replica.call("connector set-key own --user u-1 --key user-key")
         replica.call("sandbox create keyed --user u-1 --provider own")
+    if replica.has_people:
+        replica.call("person add alice --role editor@team --out personal-token")
     if deletes:
         replica.add_grant("revoked")
         replica.call("provider delete revoked --revoke --wait")
@@ -172,6 +176,7 @@ def write_cluster(program: Path, home: Path, size: int) -> None:
             "providers": first.json("provider list --all-workspaces")["providers"],
             "audit": [json.loads(line) for line in audit],
             "has_user_keys": first.has_user_keys,
+            "has_people": first.has_people,
         }
         if not first.is_first_release:
             first.call("cluster backup --out backup")

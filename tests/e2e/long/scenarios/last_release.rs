@@ -12,7 +12,7 @@ use evermint_harness::{
 use evermint_proto::v1::clients_client::ClientsClient;
 use futures::future::join_all;
 
-pub(crate) const LAST_RELEASE: &str = "0.1.10";
+pub(crate) const LAST_RELEASE: &str = "0.1.11";
 const CREDENTIALS: usize = 10;
 const ACCESS_TTL: Duration = Duration::from_secs(40);
 const BOUND: Duration = Duration::from_secs(60);

@@ -8,7 +8,8 @@
 //! - A run of the protocol simulation has the order of a real cluster, and [probes] branch off it.
 //!
 //! `RELEASE_DIGESTS` is the release's build of `examples/digests`. `SEEDS` is the number of logs of
-//! each kind, and `FIRST_SEED` the first one.
+//! each kind, and `FIRST_SEED` the first one. `SAVE_LOGS` names a directory in which the logs are
+//! saved with the release's digests, for `tests/recorded_logs.rs`.
 
 #![allow(
     clippy::print_stdout,
@@ -22,9 +23,10 @@ mod recording;
 mod step;
 mod walk;
 
-use std::env;
 use std::io::Write;
+use std::path::Path;
 use std::process::{Command, Stdio};
+use std::{env, fs};
 
 use evermint_core::encoding::{decode, encode};
 use evermint_core::version::FEATURE_LEVEL;
@@ -77,6 +79,10 @@ fn compare(kind: &str, record: fn(u64, u32, u32, &mut Coverage) -> Recording) ->
         let digests: Vec<u64> = decode(&output).expect("the release writes digests");
         if let Some(difference) = recording.first_difference(&digests) {
             panic!("{kind}: seed {seed} differs from the release in {difference}");
+        }
+        if let Some(dir) = env::var_os("SAVE_LOGS") {
+            let file = Path::new(&dir).join(format!("{}-{seed}", kind.replace(' ', "-")));
+            fs::write(file, encode(&(&recording.log, digests))).expect("the log is saved");
         }
     }
 
