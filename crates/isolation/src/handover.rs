@@ -42,9 +42,8 @@ const INSTRUCTIONS: &str = "instructions";
 #[derive(Default, Deserialize, Serialize)]
 pub(crate) struct Instructions {
     pub(crate) variables: BTreeMap<String, String>,
-    /// git's configuration files, and the symbolic links to their private copies, which are mounted
-    /// over them.
-    pub(crate) redirects: Vec<(PathBuf, PathBuf)>,
+    /// The symbolic links that the command must not be able to replace.
+    pub(crate) pinned: Vec<PathBuf>,
     /// Files to create in the command's home, unless they exist.
     pub(crate) home_files: Vec<(PathBuf, String)>,
     pub(crate) key_approval: Option<KeyApproval>,
@@ -194,11 +193,8 @@ fn prepare(
 ) -> io::Result<(BTreeMap<String, String>, BlockingStream)> {
     let instructions: Instructions = serde_json::from_slice(&fs::read(dir.join(INSTRUCTIONS))?)?;
 
-    if let Err(error) = kernel::redirect(&instructions.redirects) {
-        warn(&format!(
-            "git cannot save settings such as a branch's upstream, because this system does not allow a private copy of \
-             .git/config: {error}"
-        ));
+    for link in &instructions.pinned {
+        kernel::pin(link)?;
     }
     kernel::drop_capabilities()?;
 

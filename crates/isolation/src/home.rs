@@ -4,11 +4,13 @@
 //! That is temporary by default. A *kept* home is stored on the host, so that caches and logins
 //! last from one run to the next.
 
-use std::fs::{self, DirBuilder};
-use std::os::unix::fs::DirBuilderExt as _;
+use std::fs::{self, DirBuilder, Permissions};
+use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 use aws_lc_rs::digest::{SHA256, digest};
+use rustix::fs::{Access, access};
+use tempfile::TempDir;
 
 use crate::error::Error;
 use crate::mounts::{Mount, Mounts};
@@ -18,7 +20,7 @@ use crate::{CloneName, failed};
 /// Where an isolated command's home directory is stored.
 #[derive(Clone, Debug, Default)]
 pub enum Home {
-    /// In memory, until the command exits.
+    /// In a new directory, which is deleted after the run unless it holds work.
     #[default]
     Temporary,
     /// In the user's state directory, separately for each project.
@@ -47,14 +49,16 @@ impl Home {
                 let shared = Self::PerProject.directory(project, users_home)?;
                 Some(shared.with_added_extension(name.to_string()))
             }
-            Self::PerProject => {
-                let hash = digest(&SHA256, project.as_os_str().as_encoded_bytes());
-                let name = project.file_name().unwrap_or_default().to_string_lossy();
-                let name = format!("{name:.40}-{}", hex::encode(&hash.as_ref()[..12]));
-                Some(all_project_homes(users_home).join(name))
-            }
+            Self::PerProject => Some(all_project_homes(users_home).join(unique_name(project))),
         }
     }
+}
+
+/// A file name that stands for a whole path.
+pub(crate) fn unique_name(path: &Path) -> String {
+    let hash = digest(&SHA256, path.as_os_str().as_encoded_bytes());
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    format!("{name:.40}-{}", hex::encode(&hash.as_ref()[..12]))
 }
 
 /// The user's home directory, as the environment names it.
@@ -82,6 +86,25 @@ pub(crate) fn all_clones(users_home: &Path) -> PathBuf {
 fn state_directory(users_home: &Path) -> PathBuf {
     let state = path_variable("XDG_STATE_HOME").unwrap_or_else(|| users_home.join(".local/state"));
     state.join("evermint")
+}
+
+/// Creates the directory for what commands write outside their projects, and returns its real path.
+/// A user without a writable home, as in some containers, gets a new one in `TMPDIR`.
+pub(crate) fn create_store(users_home: &Path) -> Result<PathBuf, Error> {
+    let mut store = all_project_homes(users_home);
+    if create(&store).is_err() || access(&store, Access::WRITE_OK).is_err() {
+        store = private_directory("evermint-homes-", &std::env::temp_dir())?.keep();
+    }
+    store.canonicalize().map_err(failed)
+}
+
+/// A new directory in `parent` that only the user can enter.
+pub(crate) fn private_directory(prefix: &str, parent: &Path) -> Result<TempDir, Error> {
+    tempfile::Builder::new()
+        .prefix(prefix)
+        .permissions(Permissions::from_mode(0o700))
+        .tempdir_in(parent)
+        .map_err(failed)
 }
 
 pub(crate) fn create(dir: &Path) -> Result<(), Error> {
@@ -137,6 +160,8 @@ fn fits(point: &Path, mount: &Mount) -> bool {
     match mount {
         Mount::Read(source) | Mount::Write(source) => source.is_dir() == existing.is_dir(),
         Mount::Link(_) => false,
-        Mount::Directory | Mount::Tmpfs | Mount::Dev | Mount::Proc => existing.is_dir(),
+        Mount::Directory | Mount::Tmpfs | Mount::Empty | Mount::Dev | Mount::Proc => {
+            existing.is_dir()
+        }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::path::PathBuf;
+use std::path::Path;
 
 use rustix::fs::CWD;
 use rustix::mount::{MoveMountFlags, OpenTreeFlags, move_mount, open_tree};
@@ -81,31 +81,30 @@ fn compile_filter() -> Result<BpfProgram, BackendError> {
     .try_into()
 }
 
-/// Mounts a symbolic link over each file, for the calling thread and the program that it executes.
+/// Mounts a file or a symbolic link over itself, so that the calling thread and the program that it
+/// executes cannot remove or replace it. bubblewrap cannot mount a link.
 ///
-/// git replaces its configuration by renaming, which fails on a mount point, but it follows a link
-/// first. bubblewrap cannot mount a link.
-pub(crate) fn redirect(files_and_links: &[(PathBuf, PathBuf)]) -> io::Result<()> {
-    for (file, link) in files_and_links {
-        let flags = OpenTreeFlags::OPEN_TREE_CLONE
-            | OpenTreeFlags::OPEN_TREE_CLOEXEC
-            | OpenTreeFlags::AT_SYMLINK_NOFOLLOW;
+/// # Errors
+/// If the thread cannot add mounts.
+pub fn pin(path: &Path) -> io::Result<()> {
+    let flags = OpenTreeFlags::OPEN_TREE_CLONE
+        | OpenTreeFlags::OPEN_TREE_CLOEXEC
+        | OpenTreeFlags::AT_SYMLINK_NOFOLLOW;
 
-        // For a user other than root, bubblewrap's mounts belong to an outer user namespace.
-        let link = open_tree(CWD, link, flags).or_else(|_| {
-            #[allow(
-                deprecated,
-                reason = "only unsharing the table of open files is unsafe"
-            )]
-            rustix::thread::unshare(UnshareFlags::NEWNS)?;
-            open_tree(CWD, link, flags)
-        })?;
-        move_mount(link, "", CWD, file, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH)?;
-    }
-    Ok(())
+    // For a user other than root, bubblewrap's mounts belong to an outer user namespace.
+    let mount = open_tree(CWD, path, flags).or_else(|_| {
+        #[allow(
+            deprecated,
+            reason = "only unsharing the table of open files is unsafe"
+        )]
+        rustix::thread::unshare(UnshareFlags::NEWNS)?;
+        open_tree(CWD, path, flags)
+    })?;
+    let flags = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH;
+    Ok(move_mount(mount, "", CWD, path, flags)?)
 }
 
-/// Drops the capability that [`redirect`] needs, for the calling thread and everything that it
+/// Drops the capability that [`pin`] needs, for the calling thread and everything that it
 /// starts.
 pub(crate) fn drop_capabilities() -> io::Result<()> {
     // Otherwise root would regain it with the next program.

@@ -32,8 +32,6 @@ mod run_outside;
 mod tools;
 
 use std::collections::BTreeMap;
-use std::fs::Permissions;
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,6 +45,7 @@ pub use guard::standby::clean_up;
 use handover::Waiting;
 pub use handover::enter;
 pub use home::Home;
+pub use kernel::pin;
 use plan::Plan;
 pub use ports::{PublishedPort, connect_published_ports};
 pub use run_outside::is_in_current_project;
@@ -107,7 +106,7 @@ impl Isolation {
     ///
     /// `entry` are the arguments that make this program call [`enter`]. With `--step=connect` after
     /// them it has to call [`connect_published_ports`], and with `--step=clean-up` it has to call
-    /// [`clean_up`].
+    /// [`clean_up`]. With `--step=try-mount` it has to call [`pin`].
     ///
     /// # Errors
     /// If the sandbox cannot be set up. The command has not run then.
@@ -126,17 +125,14 @@ impl Isolation {
 
         // This run's private directory. The command sees only the subdirectory `public`, and what
         // is mounted from it explicitly.
-        let scratch = tempfile::Builder::new()
-            .prefix("evermint-files-")
-            .permissions(Permissions::from_mode(0o700))
-            .tempdir()
-            .map_err(failed)?;
+        let scratch = home::private_directory("evermint-files-", &std::env::temp_dir())?;
         let files = PublicFiles::create(&scratch.path().join("public"))?;
         let Plan {
             mut launch,
             guard,
             clone,
             clone_lock,
+            temporary_home,
         } = Plan::new(self, agent, &files, entry, command, warn)?;
         if let (Some(clone), Some(announce)) = (&clone, self.announce) {
             announce(&clone.introduction());
@@ -180,6 +176,8 @@ impl Isolation {
             warn,
         )
         .map_err(failed)?;
+        // From here on, the check at the end decides whether the home is deleted.
+        let _ = temporary_home.map(tempfile::TempDir::keep);
         let connector = Arc::new(Mutex::new(sandbox.start(&files.dir).await.map_err(failed)?));
 
         let mut listeners = listeners.into_iter();

@@ -54,6 +54,8 @@ pub(crate) enum Mount {
     /// An empty directory in the enclosing file system.
     Directory,
     Tmpfs,
+    /// A read-only file system that has nothing but the mounts inside it.
+    Empty,
     Dev,
     Proc,
 }
@@ -311,7 +313,7 @@ impl Mounts {
             return;
         };
         let cover = match path.metadata() {
-            Ok(metadata) if metadata.is_dir() => Mount::Tmpfs,
+            Ok(metadata) if metadata.is_dir() => Mount::Empty,
             Ok(metadata) if metadata.is_file() => Mount::Read(cover.to_owned()),
             _ => return,
         };
@@ -343,6 +345,22 @@ impl Mounts {
         self.all.extend(added);
     }
 
+    /// Whether the command's home is in memory.
+    pub(crate) fn has_home_in_memory(&self) -> bool {
+        self.all.get(&self.home) == Some(&Mount::Tmpfs)
+    }
+
+    /// Makes the directories between a temporary file system and a mounted path read-only. They look
+    /// like the user's own, but what the command writes there would be lost.
+    pub(crate) fn seal_parents(&mut self, path: &Path) {
+        if let Some(parent) = path.parent()
+            && let Some((at, Mount::Tmpfs)) = self.enclosing(parent)
+            && let Some(top) = parent.ancestors().find(|dir| dir.parent() == Some(at))
+        {
+            self.insert(top, Mount::Empty);
+        }
+    }
+
     /// The options for bubblewrap.
     pub(crate) fn arguments(&self) -> Vec<OsString> {
         let mut arguments: Vec<OsString> = Vec::new();
@@ -362,14 +380,17 @@ impl Mounts {
                 Mount::Write(source) => arguments.extend(["--bind".into(), source.into()]),
                 Mount::Link(target) => arguments.extend(["--symlink".into(), target.into()]),
                 Mount::Directory => arguments.push("--dir".into()),
-                Mount::Tmpfs => arguments.push("--tmpfs".into()),
+                Mount::Tmpfs | Mount::Empty => arguments.push("--tmpfs".into()),
                 Mount::Dev => arguments.push("--dev".into()),
                 Mount::Proc => arguments.push("--proc".into()),
             }
             arguments.push(at.into());
         }
 
-        arguments.extend(["--remount-ro".into(), "/".into()]);
+        let empty = self.all.iter().filter(|(_, mount)| **mount == Mount::Empty);
+        for at in empty.map(|(at, _)| at.as_path()).chain([Path::new("/")]) {
+            arguments.extend(["--remount-ro".into(), at.into()]);
+        }
         arguments
     }
 }

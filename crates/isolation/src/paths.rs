@@ -78,6 +78,27 @@ pub(crate) fn entries(dir: &Path) -> impl Iterator<Item = fs::DirEntry> + use<> 
         .map_while(Result::ok)
 }
 
+/// Everything but directories below `root`, in order. It follows no link, and restores the owner's
+/// access to each directory.
+pub(crate) fn files_below(root: &Path) -> Vec<PathBuf> {
+    let mut files = Vec::new();
+    let mut dirs = vec![root.to_owned()];
+    while let Some(dir) = dirs.pop() {
+        if dir.metadata().is_ok_and(|dir| dir.mode() & 0o700 != 0o700) {
+            let _ = make_accessible(&dir);
+        }
+        for entry in entries(&dir) {
+            if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+                dirs.push(entry.path());
+            } else {
+                files.push(entry.path());
+            }
+        }
+    }
+    files.sort();
+    files
+}
+
 /// Creates a directory and its parents, unless a symbolic link is on the way to it.
 pub(crate) fn create_real_dir(dir: &Path) -> io::Result<()> {
     match resolve(dir).links.first() {
@@ -158,6 +179,12 @@ impl Entry {
         open_regular(&self.path, OFlags::RDONLY)
     }
 
+    /// Fails for a symbolic link.
+    pub(crate) fn open_directory(&self) -> io::Result<File> {
+        let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        Ok(rustix::fs::open(&self.path, flags, Mode::empty())?.into())
+    }
+
     /// Fails if the entry exists.
     pub(crate) fn create(&self, content: &[u8]) -> io::Result<()> {
         File::create_new(&self.path)?.write_all(content)
@@ -170,6 +197,11 @@ impl Entry {
         file.write_all(content)?;
         file.set_len(content.len() as u64)?;
         file.sync_all()
+    }
+
+    /// A path to the entry that stays valid as long as `self`.
+    pub(crate) fn path(&self) -> &Path {
+        &self.path
     }
 
     pub(crate) fn remove(&self) -> io::Result<()> {

@@ -11,7 +11,7 @@ use std::process::Command;
 
 use crate::bubblewrap::FirstProgram;
 use crate::claude_code::KeyApproval;
-use crate::clone::{PrivateClone, store};
+use crate::clone::{PrivateClone, filters, store};
 use crate::error::Error;
 use crate::git::{self, ActiveSetting, Git};
 use crate::guard::Guard;
@@ -22,6 +22,7 @@ use crate::{Isolation, Warn, browser, bubblewrap, failed, home, pnpm, run_outsid
 use evermint_agent::Agent;
 use evermint_environment::files::PublicFiles;
 use evermint_environment::{log_changes, names_certificates, process_variables};
+use tempfile::TempDir;
 
 /// The variables that the command inherits, in addition to `LC_*`.
 #[rustfmt::skip]
@@ -48,6 +49,8 @@ pub(crate) struct Plan {
     /// Keeps other runs out of that clone, or out of the one in which the user has started this
     /// run.
     pub(crate) clone_lock: Option<File>,
+    /// Deletes the temporary home if the command is not started.
+    pub(crate) temporary_home: Option<TempDir>,
 }
 
 impl Plan {
@@ -67,6 +70,9 @@ impl Plan {
         // Writable mounts come first, because nothing inside them is trusted in the later steps.
         let mut mounts = Mounts::new(&home::user_home());
         let mut project = Project::mount(options, &mut mounts)?;
+        let own_program = Mount::Read(std::env::current_exe().map_err(failed)?);
+        mounts.insert(OWN_PROGRAM, own_program);
+        let can_pin = options.clone.is_none() && can_pin(&mounts, scratch, entry);
         let git = Git {
             program: tools::find_trusted("git", &mounts),
             scratch: scratch.to_owned(),
@@ -79,6 +85,12 @@ impl Plan {
             project.mount_repository(&git, &mut mounts, warn);
         }
         project.warn_of_exposure(&mounts, warn);
+        if project.repository.is_some() && !can_pin {
+            warn(
+                "git cannot save settings such as a branch's upstream, because this system does \
+                 not allow a private copy of .git/config",
+            );
+        }
 
         let mut instructions = Instructions {
             variables: environment(options, agent, files)?,
@@ -91,6 +103,7 @@ impl Plan {
 
         let settings = git_settings(&git, &project, warn);
         configure_git(
+            options,
             &settings,
             &project,
             agent,
@@ -125,16 +138,21 @@ impl Plan {
         }
 
         run_outside::check(options, &mounts)?;
-        let guard = Guard::new(&project, &git, &settings, &mut mounts, warn).map_err(failed)?;
-        instructions.redirects = guard.redirects();
+        let mut guard = Guard::new(agent, &project, &git, &settings, can_pin, &mut mounts, warn)
+            .map_err(failed)?;
+        instructions.pinned = guard.links();
 
         mounts.bind(&files.dir, Mount::Read);
-        mounts.insert(
-            OWN_PROGRAM,
-            Mount::Read(std::env::current_exe().map_err(failed)?),
-        );
+        let mut temporary_home = None;
         if let Some(dir) = &project.kept_home {
             home::clear_mount_points(dir, &mut mounts)?;
+        } else if mounts.has_home_in_memory() {
+            let dir = home::private_directory("run-", &project.store)?;
+            guard.mount_temporary_home(dir.path(), &project.root, &mut mounts);
+            temporary_home = Some(dir);
+        }
+        for path in project.chosen_paths() {
+            mounts.seal_parents(path);
         }
 
         if !options.published.is_empty() {
@@ -152,8 +170,25 @@ impl Plan {
             guard,
             clone,
             clone_lock,
+            temporary_home,
         })
     }
+}
+
+/// Whether the first process of a sandbox can add mounts. It cannot if bubblewrap is setuid, or
+/// confined by AppArmor.
+fn can_pin(mounts: &Mounts, scratch: &Path, entry: &[&str]) -> bool {
+    // A kept home is not ready for its mounts yet.
+    let mut mounts = mounts.read_only_except(Path::new("/"));
+    mounts.insert(mounts.home.clone(), Mount::Tmpfs);
+
+    let arguments = [&[OWN_PROGRAM], entry, &["--step=try-mount", OWN_PROGRAM]].concat();
+    bubblewrap::command(&mounts, Path::new("/"), scratch, FirstProgram::Enter).is_ok_and(
+        |mut sandbox| {
+            let tried = sandbox.args(arguments).output();
+            tried.is_ok_and(|output| output.status.success())
+        },
+    )
 }
 
 /// The command's variables: the few that it inherits, those from the options, and those that lead
@@ -196,6 +231,7 @@ fn git_settings(git: &Git, project: &Project, warn: Warn) -> Vec<ActiveSetting> 
 /// Gives the command's git the user's preferences, and makes it use HTTPS instead of SSH at the
 /// hosts for which the agent has a token.
 fn configure_git(
+    options: &Isolation,
     settings: &[ActiveSetting],
     project: &Project,
     agent: &Agent,
@@ -204,7 +240,10 @@ fn configure_git(
     instructions: &mut Instructions,
 ) -> Result<(), Error> {
     let preferences = git::user::preferences(settings, mounts);
-    let system = git::user::system_with_https(&agent.git_hosts()) + &preferences;
+    let mut system = git::user::system_with_https(&agent.git_hosts()) + &preferences;
+    if options.clone.is_some() {
+        system += &filters::stand_ins(settings, mounts);
+    }
     let system = files.write("gitconfig", system.as_bytes())?;
     instructions
         .variables
@@ -263,7 +302,7 @@ fn hide_own_files(
     };
 
     let always = [
-        home::all_project_homes(&mounts.home),
+        project.store.clone(),
         home::all_clones(&mounts.home),
         "/etc/evermint".into(),
         "/var/lib/evermint".into(),

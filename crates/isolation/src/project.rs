@@ -30,6 +30,8 @@ pub(crate) struct Project {
     pub(crate) kept_home: Option<PathBuf>,
     /// The project's home, if `kept_home` belongs to one clone.
     pub(crate) home_template: Option<PathBuf>,
+    /// The directory that holds temporary homes and private directories.
+    pub(crate) store: PathBuf,
 }
 
 impl Project {
@@ -53,6 +55,7 @@ impl Project {
             write: write.iter().map(|path| path.real.clone()).collect(),
             kept_home: home.as_ref().map(|path| path.real.clone()),
             home_template: options.home.template(&root, &mounts.home),
+            store: home::create_store(&mounts.home)?,
             repository: None,
             working_dir,
             root,
@@ -262,7 +265,8 @@ impl Project {
             return git::linked_checkout(git_dir).as_ref() == Some(&self.root);
         }
 
-        let config = read_regular(&git_dir.join("config")).and_then(|text| git.parse(&text));
+        let config = read_regular(&git::config_file(&git_dir.join("config")))
+            .and_then(|text| git.parse(&text));
         config.unwrap_or_default().iter().any(|setting| {
             let checkout = resolve(&git_dir.join(&setting.value));
             setting.key == "core.worktree"

@@ -1,4 +1,4 @@
-//! Keeps isolated commands from changing the programs with which the replica reads keys.
+//! Keeps isolated commands from changing the programs with which the replica reads keys and tokens.
 
 use std::path::Path;
 
@@ -28,8 +28,8 @@ pub(crate) fn check(options: &Isolation, mounts: &Mounts) -> Result<(), Error> {
         let resolved = resolve(path);
         if is_writable(&resolved.real) || resolved.links.iter().any(|(link, _)| is_writable(link)) {
             return Err(failed(format!(
-                "it could change {path:?}, which the replica uses to read a key; add --clone, or give \
-                 the provider another --from-command and delete {saved_in:?}"
+                "it could change {path:?}, which the replica uses to read a key or a token; add --clone, or repeat \
+                 --from-command or --from-existing with a tool outside the project, and delete {saved_in:?}"
             )));
         }
     }

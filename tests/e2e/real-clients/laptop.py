@@ -132,3 +132,8 @@ def files_to_review(output):
     """The files in the warning at the end of an isolated run."""
     report = output.partition("REVIEW THESE FILES")[2]
     return [line.strip() for line in report.splitlines() if line.startswith("    ")]
+
+
+def kept_files(output):
+    """The files that an isolated run has kept outside the project."""
+    return re.findall(r"(?m)^    (/.*)", output)

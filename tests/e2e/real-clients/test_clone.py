@@ -113,9 +113,17 @@ def test_a_path_of_read_is_ignored_only_in_that_run(laptop):
     assert laptop.run("git diff --name-only ...isolated/task/main") == "web/new\n"
 
 
-def test_a_filter_that_the_clone_lacks_is_reported(laptop):
-    laptop.run("git-crypt init")
-    assert "filter.git-crypt.clean" in in_clone(laptop, "true").stderr
+def test_a_file_that_git_crypt_would_encrypt_is_neither_committed_nor_exported(laptop):
+    laptop.run("""git-crypt init; echo '*.secret filter=git-crypt' > .gitattributes; echo old | tee a.secret b.secret
+        git add .; git commit -qm secrets""")
+    script = """echo plain | tee new.secret a.secret; touch b.secret; git status; git diff
+        if git add new.secret || git commit -qam all; then exit 1; fi
+        git add b.secret; echo 1 > committed; git add committed; git commit -qm work; echo 2 > web/page"""
+
+    messages = in_clone(laptop, script).stderr
+    assert re.findall(r"(\S+) is only in the clone", messages) == ["new.secret", "a.secret"]
+    assert laptop.run("git diff --name-only ...isolated/task/main") == "committed\nweb/page\n"
+    assert in_clone(laptop, "cat new.secret a.secret").stdout == "plain\nplain\n"
 
 
 def test_each_plain_clone_is_fresh_and_the_printed_directions_work(laptop):
@@ -262,7 +270,7 @@ def encrypted(laptop):
 def test_a_global_filter_changes_no_file_that_the_program_has_not_edited(encrypted, script, options):
     done = in_clone(encrypted, f"echo 2 > web/page; {script}", options)
     assert encrypted.run("git diff --name-only ...isolated/task/main") == "web/page\n"
-    assert ("filter.crypt.clean" in done.stderr) == (not options)
+    assert "warning" not in done.stderr
 
 
 def test_a_file_that_was_decrypted_at_the_checkout_is_not_exported_without_its_filter(encrypted):
@@ -271,8 +279,8 @@ def test_a_file_that_was_decrypted_at_the_checkout_is_not_exported_without_its_f
     assert encrypted.run("git diff --name-only ...isolated/task/main") == "web/page\n"
 
 
-def test_an_edit_of_a_file_with_a_filter_is_exported(encrypted):
-    in_clone(encrypted, "echo other | base64 > './-d b.secret'")
+def test_an_edit_of_a_file_with_a_filter_is_exported_if_the_clone_has_the_filter(encrypted):
+    in_clone(encrypted, "echo other > './-d b.secret'", "--keep-home --read ~/.gitconfig")
     assert encrypted.run("git merge -q isolated/task/main; cat ./*.secret") == "other\n"
 
 

@@ -83,7 +83,8 @@ def test_an_isolated_program_has_none_of_the_operators_files_variables_or_servic
         )
         done = finish(start | {"pass_fds": [kek.fileno()]})
     assert (done.returncode, done.stdout) == (0, "")
-    assert list(sandbox.home.rglob("made")) == [sandbox.work / "made"]
+    (kept,) = sandbox.home.glob(".local/state/evermint/homes/run-*/made")
+    assert set(sandbox.home.rglob("made")) == {sandbox.work / "made", kept}
 
 
 def test_options_add_paths_variables_and_services(sandbox):

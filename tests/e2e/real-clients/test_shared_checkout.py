@@ -1,10 +1,13 @@
 """The user and an isolated program work in the same checkout, and neither loses work."""
 
+import os
 import random
+import signal
 import subprocess
+from pathlib import Path
 
 import pytest
-from laptop import files_to_review, hook, isolated, paused
+from laptop import MONITOR, files_to_review, hook, isolated, paused
 from sandbox import HERE
 
 # Everything that the user may have changed. The program works only in the directory `program`.
@@ -65,23 +68,113 @@ def test_interleaved_work_leaves_the_users_part_as_it_would_be_without_the_progr
     assert laptop.run(USERS_WORK) == expected
 
 
-def test_a_new_address_for_a_remote_is_reported_after_the_user_has_replaced_the_configuration(laptop, capfd):
+PLANT = f"""set +e; git config {MONITOR}; cp .git/config new; mv new .git/config; rm -rf .git/config .git/evermint-config
+    mkdir -p .claude; echo planted > .claude/settings.json; true"""
+IS_CLEAN = "git status --short --untracked-files=no; test ! -e ~/ran; test ! -e .claude/settings.json"
+IS_RESTORED = "test ! -L .git/config; test ! -e .git/evermint-config; test ! -e .claude"
+
+
+def step(agent, script):
+    """Lets a program of `stepwise` run one line."""
+    print(script.replace("\n", ";"), file=agent.stdin, flush=True)
+    assert agent.stdout.readline(), script
+
+
+def stepwise(laptop):
+    shell = laptop.shell("exec " + isolated('while read -r step; do eval "$step" >&2; echo; done'))
+    return subprocess.Popen(**shell, stdin=subprocess.PIPE, stdout=subprocess.PIPE, start_new_session=True)
+
+
+@pytest.mark.parametrize("users", ["git push -qu origin main", "git config core.editor vi", "git clean -qfd"])
+def test_the_users_work_during_a_run_lifts_no_protection(laptop, users):
     add_remote(laptop)
-    with paused(laptop, "", "git remote set-url origin https://other.example/a.git"):
-        laptop.run("git push -qu origin main")
+    with stepwise(laptop) as agent:
+        step(agent, "true")
+        config = laptop.run(f"{users}; git config --local --list")
+        step(agent, PLANT)
+        laptop.run(IS_CLEAN)
+    assert laptop.run(f"{IS_RESTORED}; git config --local --list") == config
+
+
+def test_the_end_of_one_run_lifts_no_protection_of_another(laptop):
+    with stepwise(laptop) as first, stepwise(laptop) as second:
+        step(second, "git config pull.rebase true")
+        step(first, "git config branch.main.remote .")
+        first.communicate(timeout=60)
+        laptop.run(f"git config core.editor vi; {isolated('true')}")
+        step(second, PLANT)
+        laptop.run(IS_CLEAN)
+    settings = "git config pull.rebase; git config branch.main.remote; git config core.editor"
+    assert laptop.run(f"{IS_RESTORED}; {settings}") == "true\n.\nvi\n"
+
+
+def test_git_works_after_a_crash_and_the_next_run_cleans_up(laptop):
+    with stepwise(laptop) as agent:
+        step(agent, PLANT)
+        # Unlike a killed agent, a power cut leaves nobody who could check the project.
+        children = " ".join(path.read_text() for path in Path(f"/proc/{agent.pid}/task").glob("*/children")).split()
+        for pid in [agent.pid, *map(int, children)]:
+            os.kill(pid, signal.SIGSTOP)
+        for pid in [*map(int, children), agent.pid]:
+            os.kill(pid, signal.SIGKILL)
+
+    assert laptop.run(f"rm new; test -L .git/config; {IS_CLEAN}; git status --short; git config core.editor vi") == ""
+    laptop.run(isolated("git config core.editor"))
+    assert laptop.run(f"{IS_RESTORED}; git config core.editor") == "vi\n"
+
+
+def test_a_new_address_for_a_remote_is_reported_after_an_editor_has_replaced_the_configuration(laptop, capfd):
+    add_remote(laptop)
+    with paused(laptop, "", f"git remote set-url origin https://other.example/a.git; git config {MONITOR}"):
+        laptop.run("sed -i '$a # edited' .git/config")
     assert "remote.origin.url in .git/config changed" in capfd.readouterr().err
+    laptop.run(f"{IS_CLEAN}; {IS_RESTORED}; grep edited .git/config")
 
 
 @pytest.mark.parametrize("setup", ["git-crypt init", "git config filter.git-crypt.clean base64"])
-def test_git_fails_instead_of_committing_plain_text_after_the_users_filter_was_reverted(laptop, setup):
+def test_a_filter_that_the_user_sets_up_during_a_run_stays(laptop, setup):
     laptop.run("echo '*.secret filter=git-crypt' > .gitattributes")
     with paused(laptop, "", ""):
         laptop.run(setup)
+    assert "plain" not in laptop.run("echo plain > db.secret; git add db.secret; git cat-file -p :db.secret | cat -v")
 
+
+@pytest.mark.parametrize("setup", ["git-crypt init", "git config filter.git-crypt.clean base64"])
+def test_git_fails_instead_of_committing_plain_text_after_a_filter_of_a_nested_repository_was_reverted(laptop, setup):
+    laptop.run("git init -q nested; echo '*.secret filter=git-crypt' > nested/.gitattributes")
+    with paused(laptop, "", ""):
+        laptop.run(f"cd nested; {setup}")
+
+    laptop.directory /= "nested"
     added = laptop.attempt("echo plain > db.secret; git add db.secret")
     assert added.returncode != 0
     assert "git-crypt" in added.stderr
     laptop.run("mv .git/config.quarantined-* .git/config; git add db.secret; ! git cat-file -p :db.secret | grep -q plain")
+
+
+@pytest.mark.parametrize(
+    "hooks",
+    ["", "mkdir -p .husky/_; git config core.hooksPath .husky/_", f"{hook('.githooks/pre-push')}; git config core.hooksPath .githooks"],
+)
+def test_a_commit_after_a_switch_does_not_undo_the_branchs_protected_files(laptop, hooks):
+    laptop.run(f"""{hooks}
+        mkdir .claude; echo old | tee .claude/settings.json .claude/gone; git add .; git commit -qm settings
+        git switch -qc theirs; echo new | tee .claude/settings.json .claude/added; rm .claude/gone
+        git add .; git commit -qm theirs; git switch -q main""")
+
+    refused = laptop.attempt(isolated("git switch -q theirs || true; echo 2 > web/page; git add -A; git commit -nqm work"))
+    assert refused.returncode != 0
+    (remedy,) = [line for line in refused.stderr.splitlines() if line.startswith("git restore")]
+    # The files are still outdated in the next run.
+    laptop.run(isolated(f"if git commit -qam work; then exit 1; fi; {remedy}; git commit -qm work"))
+    assert laptop.run("git show --format= --name-only") == "web/page\n"
+
+
+def test_a_program_commits_the_users_own_edit_of_a_protected_file(laptop):
+    laptop.run("""mkdir .vscode; echo old > .envrc; git add .; git commit -qm settings
+        echo new | tee .envrc .vscode/added""")
+    laptop.run(isolated("git add -A; git commit -qm all"))
+    assert laptop.run("git show --format= --name-only") == ".envrc\n.vscode/added\n"
 
 
 def test_a_protected_file_that_the_user_has_saved_is_reported_and_kept(laptop, capfd):

@@ -1,12 +1,14 @@
 """What an isolated program can leave behind in a project, and the options for daily use."""
 
+import json
 import re
 import subprocess
+import time
 import urllib.request
 
 import pytest
 from cluster import wait_for
-from laptop import MONITOR, enter_new_project, files_to_review, hook, isolated, paused
+from laptop import MONITOR, enter_new_project, files_to_review, hook, isolated, kept_files, paused
 from mocks.world import world
 from sandbox import PROVIDERS
 
@@ -100,10 +102,104 @@ def test_the_files_of_editors_and_coding_agents_are_protected(laptop):
 
     script = f"""set +e; mv .vscode moved; mkdir .claude .codex .vscode; ln -s ~/private .gemini
         for file in {" ".join(existing + missing)}; do rm -f $file; echo planted > $file; done; true"""
-    created = [".claude/settings.json", ".codex/config.toml", ".gemini", ".mcp.json"]
-    assert files_to_review(laptop.run(isolated(script))) == created
+    assert files_to_review(laptop.run(isolated(script))) == [".mcp.json"]
+    assert laptop.run("ls -A").split() == [".envrc", ".git", ".mcp.json", ".vscode", "web"]
     assert laptop.run(f"cat {' '.join(existing)} ~/private/settings.json") == ""
     assert laptop.run("ls .vscode; cat .mcp.json") == "tasks.json\nplanted\n"
+
+
+@pytest.mark.parametrize(
+    ("before", "file"),
+    [
+        ("", ".claude/settings.local.json"),
+        ("", ".vscode/tasks.json"),
+        ("rm -rf .git", ".gemini/settings.json"),
+        ("cd web", ".cursor/hooks.json"),
+        ("git config core.hooksPath hooks", "hooks/pre-commit"),
+    ],
+)
+def test_a_missing_protected_directory_is_kept_for_isolated_programs_only(laptop, before, file):
+    listing = "find . -path ./.git -prune -o -print"
+    laptop.run(f"{before}\n{listing} > ~/before")
+    laptop.directory /= "web" if before == "cd web" else "."
+
+    output = laptop.run(isolated(f"mkdir -p $(dirname {file}); echo saved > {file}"))
+    assert laptop.run(f"cat {kept_files(output)[0]}; {listing} | cmp - ~/before") == "saved\n"
+    assert laptop.run(isolated(f"cat {file}")) == "saved\n"
+
+
+def test_private_directories_stay_out_of_gits_way(laptop):
+    script = """touch .claude/settings.local.json new; git stash -qu; git clean -qfd; git stash pop -q
+        git add -A; git commit -qm work; git worktree add -q .claude/worktrees/fix"""
+    laptop.run(isolated(script))
+    assert laptop.run("git ls-files; cat .claude/worktrees/fix/web/page") == "new\nweb/page\ntext"
+
+    laptop.run(isolated("echo {} > .claude/settings.json; test -e .claude/worktrees/fix/new"))
+    assert laptop.run("ls -A .claude") == "worktrees\n"
+
+
+@pytest.mark.parametrize(
+    ("script", "name"),
+    [
+        ("mkdir ../out; echo work > ../out/report.csv", "report.csv"),
+        ("echo work > ~/notes; chmod 0 ~", "notes"),
+        ("echo work > ../.hidden", ".hidden"),
+        ("git worktree add -q ../fix; echo work > ../fix/change.py", "change.py"),
+        ("git worktree add -q ~/.codex/worktrees/fix; echo work > ~/.codex/worktrees/fix/change.py", "change.py"),
+    ],
+)
+@pytest.mark.parametrize("options", ["", "--clone"])
+def test_work_in_the_temporary_home_is_kept(laptop, script, name, options):
+    output = laptop.run(isolated(script, options))
+    home = re.search(r"and delete (.*)", output)[1]
+    assert laptop.run(f"find {home} -name {name} | xargs cat; rm -r {home}") == "work\n"
+
+
+def test_work_in_the_temporary_home_outlives_a_killed_agent(laptop):
+    with paused(laptop, "echo work > ../after-kill", "") as agent:
+        agent.kill()
+    wait_for("the check has run", lambda: not (laptop.directory / ".claude").exists())
+    assert laptop.run("find ~/.local/state/evermint -name after-kill | xargs cat") == "work\n"
+
+
+def test_a_home_with_only_settings_and_caches_is_deleted(laptop):
+    homes = "ls -A ~/.local/state/evermint/homes"
+    before = laptop.run(f"{isolated('true')}; {homes}")
+    script = "mkdir -p ~/.cache ~/go/pkg/mod ../empty; touch ~/.cache/a ~/go/pkg/mod/b; chmod -R a-w ~/go"
+    assert laptop.run(f"{isolated(script, '--read ~/private/notes')}; {homes}") == before
+
+
+def test_a_write_that_cannot_be_kept_fails(laptop):
+    script = "touch /tmp/scratch; if mkdir ../out || touch ../data/new || touch ~/.evermint/new; then exit 1; fi"
+    laptop.run(f"""cd $(mktemp -d); trap "rm -r $PWD" EXIT; mkdir project data; touch data/input; cd project
+        {isolated(script, "--read ../data/input --read ~")}""")
+
+
+def test_a_user_without_a_writable_home_can_isolate(laptop):
+    output = laptop.run("XDG_STATE_HOME=/proc/none " + isolated("echo work > ../out"))
+    assert laptop.run(f"cat {kept_files(output)[0]}") == "work\n"
+
+
+@pytest.mark.parametrize("options", ["", "--clone --read .env --read web/.env.local --read .envrc"])
+def test_a_program_sees_the_placeholder_in_files_with_variables(laptop, options):
+    files = ".env web/.env.local .envrc"
+    name = f"llm-{len(options)}"
+    laptop.run(f"""evermint provider create {name} --type openai --credential OPENAI_API_KEY=sk-made-up-live-key
+        printf 'LLM_KEY=sk-made-up-live-key\\nPORT=3000\\n' | tee {files}; echo A=1 > .env.other""")
+    before = laptop.run(f"cat {files}")
+
+    script = f"""for file in {files}; do test "$(cat $file)" = "LLM_KEY=$OPENAI_API_KEY\nPORT=3000"; done
+        if echo B=2 >> .env || sed -i s/3000/1/ .env; then exit 1; fi; echo B=2 >> .env.other"""
+    laptop.run(isolated(script, options).replace("--sandbox work", f"--provider {name}"))
+    assert laptop.run(f"cat {files}") == before
+
+
+def test_a_placeholder_is_not_committed_in_place_of_a_tracked_key(laptop):
+    laptop.run("""evermint provider create tracked --type openai --credential OPENAI_API_KEY=sk-made-up-live-key
+        echo OPENAI_API_KEY=sk-made-up-live-key > .env; git add .; git commit -qm key""")
+    done = laptop.attempt(isolated("git commit -qam all").replace("--sandbox work", "--provider tracked"))
+    assert "nothing was committed" in done.stderr
+    assert "hide OPENAI_API_KEY" not in done.stderr
 
 
 @pytest.mark.parametrize(
@@ -175,9 +271,22 @@ def test_the_replicas_files_stay_hidden(laptop, options):
     laptop.run(isolated(f"{script}; test ! -e ~/.config/evermint/contexts.toml", options))
 
 
+def test_a_program_cannot_change_the_tool_of_a_saved_login(laptop):
+    expiry = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(time.time() + 3600))
+    keys = {"AccessKeyId": "ASIAMADEUP0000000000", "SecretAccessKey": "made-up", "SessionToken": "made-up"}
+    session = json.dumps({"Version": 1, "Expiration": expiry, **keys})
+    tool = f"#!/bin/sh\ncase $* in *export-credentials*) echo '{session}';; *region*) echo eu-central-1;; esac\n"
+    laptop.write(laptop.directory / ".venv/bin/aws", tool)
+    laptop.run("chmod +x .venv/bin/aws; PATH=$PWD/.venv/bin:$PATH evermint provider create cloud --type bedrock --from-existing")
+
+    done = laptop.attempt(isolated("echo ran"))
+    assert (done.returncode, done.stdout) == (1, "")
+    assert ".venv/bin" in done.stderr
+    laptop.run(f"{isolated('true', '--clone')}; evermint provider delete cloud; rm -f ~/.evermint/commands/aws-*")
+
+
 def test_warnings_and_errors_say_what_happened(laptop):
     assert "escape isolation" in laptop.run("touch ~/.bashrc; " + isolated("test ! -w ~/.bashrc", "--home ~"))
-    assert "only inside the sandbox" in laptop.run(isolated("git worktree add -q ../lost"))
 
     laptop.run("evermint provider create any --type openai --credential OPENAI_API_KEY=made-up")
     _, error = laptop.attempt("evermint agent run --isolate --provider any --read missing -- true").stderr.splitlines()

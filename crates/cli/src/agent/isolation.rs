@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result, ensure};
 use evermint_isolation::{
     CloneName, Error, Finished, Home, Isolation, PublishedPort, clean_up, connect_published_ports,
-    enter,
+    enter, pin,
 };
 use evermint_process::exit::advised;
 use evermint_process::stdio::note;
@@ -75,6 +75,7 @@ enum Step {
     Start,
     Connect,
     CleanUp,
+    TryMount,
 }
 
 fn variable(text: &str) -> Result<String> {
@@ -162,7 +163,7 @@ impl IsolationArgs {
             variables: variables.collect(),
             published: self.publish.clone(),
             hidden: self.own_secrets(client, agent),
-            run_outside: saved_command::files_of_key_commands(),
+            run_outside: saved_command::files_of_commands(),
             covered: personal.into_iter().chain(context::directory()).collect(),
         })
     }
@@ -258,6 +259,7 @@ impl EnterArgs {
             }
             Step::CleanUp => clean_up(&self.dir, warn)
                 .context("cannot check the project after the agent was killed"),
+            Step::TryMount => Ok(pin(&self.dir)?),
         }
     }
 }

@@ -49,14 +49,13 @@ pub(crate) fn prefix_of(name: &str) -> Option<&str> {
     (hash.len() == 16 && hash.bytes().all(|byte| byte.is_ascii_hexdigit())).then_some(prefix)
 }
 
-/// The [`named_paths`] of all commands from `--from-command`, each with the command's own file.
-pub(crate) fn files_of_key_commands() -> Vec<(PathBuf, PathBuf)> {
+/// The [`named_paths`] of all saved commands, each with the command's own file.
+pub(crate) fn files_of_commands() -> Vec<(PathBuf, PathBuf)> {
     let entries =
         ReplicaDirectory::personal().and_then(|replica| replica.commands_dir().read_dir().ok());
     let mut files = Vec::new();
     for entry in entries.into_iter().flatten().flatten() {
-        if entry.file_name().to_string_lossy().starts_with(KEY_PREFIX)
-            && let Ok(text) = std::fs::read(entry.path())
+        if let Ok(text) = std::fs::read(entry.path())
             && let Ok(line) = serde_json::from_slice(&text)
         {
             files.extend(

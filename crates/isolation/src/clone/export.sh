@@ -22,13 +22,30 @@ untouched_filtered_files() {
         find "$@" -prune -type f ! -cnewer .git/evermint-base -print0' sh 2>/dev/null
 }
 
+# Lists the user's filters for which the sandbox has only a stand-in.
+missing_filters() {
+    for key in $(git config --name-only --get-regexp '^filter\..*\.clean$' | sort -u); do
+        key=${key%.clean}
+        if git config "$key.clean" | grep -q evermint-missing-filter; then echo "${key#filter.}"; fi
+    done
+}
+
 # Prints the tree of the files in the checkout. Unlike `git add --all`, it skips nested repositories.
 working_tree() (
     export GIT_INDEX_FILE="$scratch/index"
     [ ! -e .git/index ] || cp -p .git/index "$GIT_INDEX_FILE"
-    untouched_filtered_files | git update-index --assume-unchanged -z --stdin &&
-        git add --update >&2 &&
-        git ls-files -z --others --exclude-standard | git update-index --add --replace -z --stdin &&
+    untouched_filtered_files | git update-index --assume-unchanged -z --stdin || exit
+
+    set -- .
+    for filter in $(missing_filters); do
+        git ls-files --modified --others --exclude-standard -- ":(attr:filter=$filter)" |
+            sed "s/\$/ is only in the clone, because it needs your filter $filter/" >&2
+        git ls-files -z -- ":(attr:filter=$filter)" | git update-index --assume-unchanged -z --stdin || exit
+        set -- "$@" ":(exclude,attr:filter=$filter)"
+    done
+
+    git add --update >&2 &&
+        git ls-files -z --others --exclude-standard -- "$@" | git update-index --add --replace -z --stdin &&
         git write-tree
 )
 

@@ -1,13 +1,16 @@
 //! Makes a clone's checkout use only the git filters that its sandbox has too. Otherwise a file that
-//! was decrypted at the checkout would be committed in plain text.
+//! was decrypted at the checkout would be committed in plain text. The others get a stand-in
+//! that refuses new content, because any of them may encrypt.
 
 use std::io;
 use std::path::Path;
 use std::process::Command;
 
-use crate::Warn;
-use crate::git::{self, ActiveSetting, Git, printable};
+use crate::git::settings::{self, Setting};
+use crate::git::{self, ActiveSetting, Git};
 use crate::mounts::Mounts;
+
+const STAND_IN: &str = include_str!("missing-filter.sh");
 
 /// A variable with the value that turns off any setting of a filter.
 const EMPTY: &str = "EVERMINT_NO_FILTER";
@@ -36,20 +39,24 @@ pub(super) fn checkout_command(
     Ok(command)
 }
 
-/// Warns of the user's filters that the sandbox lacks.
-pub(super) fn warn_of_missing(settings: &[ActiveSetting], mounts: &Mounts, warn: Warn) {
-    for active in settings {
+/// The configuration with a stand-in for each of the user's filters that the sandbox lacks.
+pub(crate) fn stand_ins(active: &[ActiveSetting], mounts: &Mounts) -> String {
+    let mut stand_ins = Vec::new();
+    for active in active {
         let setting = &active.setting;
-        let is_missing = setting.is_any(&["filter.*.clean", "filter.*.process"])
-            && !setting.is_lfs_filter()
-            && !is_in_sandbox(active, mounts);
-        if is_missing {
-            warn(&format!(
-                "the clone does not have {}; if that filter encrypts files, new ones are committed in plain text",
-                printable(&setting.key)
-            ));
+        if let Some((filter, "clean" | "process")) = setting.key.rsplit_once('.')
+            && filter.starts_with("filter.")
+            && filter != "filter.lfs"
+            && !setting.value.is_empty()
+            && !is_in_sandbox(active, mounts)
+        {
+            let values = [("clean", STAND_IN), ("smudge", "cat"), ("required", "true")];
+            stand_ins.extend(
+                values.map(|(name, value)| Setting::new(format!("{filter}.{name}"), value)),
+            );
         }
     }
+    settings::format(&stand_ins)
 }
 
 /// Whether git in the sandbox reads the file that has this setting.

@@ -6,7 +6,7 @@
 //! clone, because nothing can tell whether it holds the only copy of some work.
 
 mod export;
-mod filters;
+pub(crate) mod filters;
 mod ignore;
 mod lfs;
 mod origin;
@@ -84,7 +84,6 @@ impl PrivateClone {
         }
 
         prepare(&dir, project)?;
-        filters::warn_of_missing(settings, mounts, warn);
         if let (Some(template), Some(home)) = (&project.home_template, &project.kept_home) {
             own_home::populate(home, template, mounts, &git.scratch, warn).map_err(|error| {
                 failed(format!(

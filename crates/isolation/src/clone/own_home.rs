@@ -3,16 +3,15 @@
 //! All clones appear at the path of the project, and coding agents find their last conversation by
 //! that path. In a shared home, they would continue the conversation of another clone.
 
-use std::fs::{self, Permissions};
+use std::fs;
 use std::io;
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::Stdio;
 
 use crate::bubblewrap::{self, FirstProgram};
 use crate::mounts::{Mount, Mounts};
 use crate::paths::entries;
-use crate::{Warn, git};
+use crate::{Warn, git, home};
 
 const SOURCE: &str = "/run/old-home";
 const COPY: &str = "/run/new-home";
@@ -29,10 +28,8 @@ pub(super) fn populate(
     if entries(home).next().is_some() || entries(template).next().is_none() {
         return Ok(());
     }
-    let mut unfinished = tempfile::Builder::new()
-        .prefix("unfinished-")
-        .permissions(Permissions::from_mode(0o700))
-        .tempdir_in(home.with_file_name(""))?;
+    let mut unfinished = home::private_directory("unfinished-", &home.with_file_name(""))
+        .map_err(io::Error::other)?;
 
     // A command that is running in the template could swap a directory for a link to the user's
     // files, so the copy is made in a sandbox.

@@ -25,6 +25,12 @@ use crate::paths::{read_regular, resolve};
 const MESSAGE_LINES_MAX: usize = 10;
 const MESSAGE_LENGTH_MAX: usize = 400;
 
+/// The configuration files in a git directory.
+pub(crate) const CONFIG_FILES: [&str; 2] = ["config", "config.worktree"];
+
+/// The subdirectory of a git directory that has its configuration during a run.
+pub(crate) const CONFIG_DIRECTORY: &str = "evermint-config";
+
 /// The installed git, if there is one. It parses all configuration, so that a file cannot mean one
 /// thing to Evermint and another to git.
 #[derive(Clone, Deserialize, Serialize)]
@@ -197,6 +203,20 @@ fn output(command: &mut Command) -> io::Result<String> {
         return Err(io::Error::other(format!("git failed ({})", output.status)));
     }
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+/// The file to which `path` leads if it is a link of `guard::config_link`, and otherwise `path`.
+pub(crate) fn config_file(path: &Path) -> PathBuf {
+    for name in CONFIG_FILES {
+        let target = Path::new(CONFIG_DIRECTORY).join(name);
+        if path.ends_with(name)
+            && path.read_link().is_ok_and(|found| found == target)
+            && resolve(path).links.len() == 1
+        {
+            return path.with_file_name(target);
+        }
+    }
+    path.to_owned()
 }
 
 /// Whether git could take `dir` for a git directory.

@@ -62,18 +62,8 @@ fn is_shared(setting: &Setting) -> bool {
 pub(crate) fn system_with_https(hosts: &[String]) -> String {
     let mut settings = vec![Setting::new("include.path", "/etc/gitconfig")];
 
-    for host in hosts.iter().filter(|host| !host.contains('*')) {
-        let name = host.split(':').next().unwrap_or(host);
-        let prefixes = [
-            format!("git@{name}:"),
-            format!("git@{name}:/"),
-            format!("ssh://git@{name}/"),
-            format!("ssh://git@{name}:22/"),
-            format!("git+ssh://git@{name}/"),
-            // GitHub, GitLab and Bitbucket offer these for networks that block port 22.
-            format!("ssh://git@ssh.{name}:443/"),
-            format!("ssh://git@altssh.{name}:443/"),
-        ];
+    for host in hosts {
+        let prefixes = evermint_environment::ssh_prefixes(host).into_iter();
         settings.extend(
             prefixes.map(|prefix| Setting::new(format!("url.https://{host}/.insteadOf"), prefix)),
         );

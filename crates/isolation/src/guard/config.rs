@@ -4,7 +4,7 @@
 //!
 //! Everyday commands such as `git push -u` and `git branch -m` write to `.git/config`, and fail if
 //! it is read-only. So the command works on a private copy, which is compared with the original
-//! when it exits. In the sandbox, a symbolic link to that copy is mounted over the original.
+//! when it exits. `config_link` leads git in the sandbox to that copy.
 //!
 //! A repository that is nested or new has no such copy. Its configuration is *reviewed* in place
 //! instead.
@@ -12,32 +12,25 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
-use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
 use super::Scope;
 use super::config_changes::{ChangedKeys, list};
-use crate::git::Git;
+use super::config_link;
+use super::lease::Lease;
 use crate::git::settings::Setting;
+use crate::git::{CONFIG_DIRECTORY, CONFIG_FILES, Git, config_file};
+use crate::home;
 use crate::mounts::{Mount, Mounts};
 use crate::paths::{Entry, read_regular};
-
-/// The configuration files in a git directory.
-pub(super) const CONFIG_FILES: [&str; 2] = ["config", "config.worktree"];
-
-/// The subdirectory of a git directory at which the private copies are mounted. Links to it are
-/// relative, so that a copy of the whole repository gets its own configuration. The empty directory
-/// stays after the run, because removing it would detach the mounts of other runs.
-const COPIES: &str = "evermint-config";
-
-/// Where the sandbox's first process finds the links that it mounts over the originals.
-const LINKS: &str = "/run/isolation/git";
 
 #[derive(Deserialize, Serialize)]
 pub(super) struct Configs {
     git: Git,
+    /// Whether the sandbox can pin a link, without which the command gets no copies.
+    can_pin: bool,
     /// The last content of each file that is known to be safe.
     accepted: BTreeMap<PathBuf, Vec<u8>>,
     copies: Vec<PrivateCopy>,
@@ -48,14 +41,21 @@ struct PrivateCopy {
     original: PathBuf,
     content_at_start: Vec<u8>,
     copy: PathBuf,
-    /// A symbolic link to the copy, as the command sees it.
-    link: PathBuf,
+    /// Keeps `original` a link.
+    lease: Lease,
+}
+
+impl Drop for PrivateCopy {
+    fn drop(&mut self) {
+        self.lease.end(config_link::restore);
+    }
 }
 
 impl Configs {
-    pub(super) fn new(git: Git) -> Self {
+    pub(super) fn new(git: Git, can_pin: bool) -> Self {
         Self {
             git,
+            can_pin,
             accepted: BTreeMap::new(),
             copies: Vec::new(),
         }
@@ -64,67 +64,48 @@ impl Configs {
     /// Accepts the current configuration of a git directory as safe.
     pub(super) fn record(&mut self, git_dir: &Path) {
         for path in CONFIG_FILES.map(|name| git_dir.join(name)) {
-            if let Ok(content) = read_regular(&path) {
+            // Another run may move the file in between.
+            let read = || read_regular(&config_file(&path));
+            if let Ok(content) = read().or_else(|_| read()) {
                 self.accepted.insert(path, content);
             }
         }
     }
 
-    /// Creates the private copy of a recorded file, and the link to it. If that is not possible,
-    /// the file stays read-only.
+    /// Gives the command a private copy of a recorded file. Fails if that is not possible, as on a
+    /// file system without links.
     pub(super) fn copy_for_command(
         &mut self,
         original: &Path,
         mounts: &mut Mounts,
     ) -> io::Result<()> {
-        let Some(content) = self.accepted.get(original) else {
-            return Ok(());
+        // The instructions for the sandbox are JSON.
+        let content = self.accepted.get(original);
+        let (Some(content), Some(_), true) = (content, original.to_str(), self.can_pin) else {
+            return Err(io::ErrorKind::Unsupported.into());
         };
-        if original.to_str().is_none() {
-            // The instructions for the sandbox are JSON, so this file stays read-only.
-            return Ok(());
-        }
-
-        let mount_point = original.with_file_name(COPIES);
-        if mount_point.is_symlink() || fs::create_dir_all(&mount_point).is_err() {
-            return Ok(());
-        }
 
         // Both files of a git directory share one mount.
-        let sibling = self
-            .copies
-            .iter()
-            .position(|copy| copy.original.parent() == original.parent());
-        let dir = self
-            .git
-            .scratch
-            .join(format!("copies-{}", sibling.unwrap_or(self.copies.len())));
-        let name = original.file_name().unwrap_or_default();
-        fs::create_dir_all(&dir)?;
-        fs::write(dir.join(name), content)?;
-
-        let links = self.git.scratch.join("links");
-        let link_name = self.copies.len().to_string();
-        fs::create_dir_all(&links)?;
-        symlink(Path::new(COPIES).join(name), links.join(&link_name))?;
-
-        self.copies.push(PrivateCopy {
+        let mount_point = original.with_file_name(CONFIG_DIRECTORY);
+        let dir = self.git.scratch.join(home::unique_name(&mount_point));
+        let copy = PrivateCopy {
             original: original.to_owned(),
             content_at_start: content.clone(),
-            copy: dir.join(name),
-            link: Path::new(LINKS).join(link_name),
-        });
+            copy: dir.join(original.file_name().unwrap_or_default()),
+            lease: Lease::take(&mount_point)?,
+        };
+        fs::create_dir_all(&dir)?;
+        fs::write(&copy.copy, content)?;
+        config_link::link(original, &copy.lease)?;
+
+        self.copies.push(copy);
         mounts.insert(mount_point, Mount::Write(dir));
-        mounts.insert(LINKS, Mount::Read(links));
         Ok(())
     }
 
-    /// Each original, and the link to mount over it.
-    pub(super) fn redirects(&self) -> Vec<(PathBuf, PathBuf)> {
-        self.copies
-            .iter()
-            .map(|copy| (copy.original.clone(), copy.link.clone()))
-            .collect()
+    /// The links that lead to private copies in the sandbox.
+    pub(super) fn links(&self) -> impl Iterator<Item = &PathBuf> {
+        self.copies.iter().map(|copy| &copy.original)
     }
 
     /// Carries the command's harmless changes over from its copies to the originals.
@@ -163,25 +144,25 @@ impl Configs {
             return Ok(());
         }
 
-        // This is the lock that git takes. It also holds a backup until the file is completely
-        // written.
-        let original = Entry::at(&copy.original)?;
-        let lock = Entry::at(&copy.original.with_added_extension("lock"))?;
-        lock.create(b"")?;
-        let written = original.read().and_then(|current| {
-            lock.overwrite(&current)?;
+        let file = config_file(&copy.original);
+        config_link::while_locked(&file, || {
+            // The lock holds a backup until the file is completely written.
+            let original = Entry::at(&file)?;
+            let current = original.read()?;
+            Entry::at(&file.with_added_extension("lock"))?.overwrite(&current)?;
             original.overwrite(&self.git.update(&current, &kept, &after)?)
-        });
-        lock.remove().and(written)
+        })
     }
 
     /// Checks a file that both the command and the user could write directly.
     ///
-    /// That is the case in a nested or new repository, and after git has replaced the file from
-    /// outside the sandbox. New commands are reverted. Other changes stay, and are reported unless
-    /// they are known to be harmless.
+    /// That is the case in a nested or new repository, and after an editor has replaced the link
+    /// from outside the sandbox. New commands are reverted. Other changes stay, and are reported
+    /// unless they are known to be harmless.
     pub(super) fn review(&mut self, path: &Path, scope: &mut Scope) {
-        let Ok(entry) = Entry::at(path) else { return };
+        let Ok(entry) = Entry::at(&config_file(path)) else {
+            return;
+        };
         let accepted = self.accepted.get(path).cloned().unwrap_or_default();
         let shown = scope.display(path);
 
@@ -232,7 +213,6 @@ impl Configs {
         path: &Path,
         scope: &Scope,
     ) -> io::Result<Review> {
-        replace_copied_link(entry, path)?;
         let content = entry.read()?;
         if content == accepted {
             return Ok(Review {
@@ -309,16 +289,4 @@ fn required_filters(reverted: &[&str], before: &[Setting]) -> BTreeSet<String> {
         }
     }
     required
-}
-
-/// If the command has copied a repository, the copy has the link too. This turns it back into an
-/// ordinary file.
-fn replace_copied_link(entry: &Entry, path: &Path) -> io::Result<()> {
-    let target = Path::new(COPIES).join(path.file_name().unwrap_or_default());
-    if path.read_link().is_ok_and(|found| found == target) {
-        let content = Entry::at(&path.with_file_name(target))?.read()?;
-        entry.remove()?;
-        entry.create(&content)?;
-    }
-    Ok(())
 }

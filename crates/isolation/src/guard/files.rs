@@ -1,28 +1,27 @@
 //! Protects the project files that editors, shells, hook managers and coding agents execute
 //! automatically. An isolated command that wrote one could run code outside its sandbox.
 //!
-//! Existing files are mounted read-only. Missing ones are remembered, so that they can be reported
-//! if they appear during the run. The user can *lift* the protection of a path by naming it with
-//! `--write`.
+//! Existing files are mounted read-only, and a missing directory is replaced by a private one. Other
+//! missing files are reported if they appear during the run.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
-use std::os::unix::fs::PermissionsExt as _;
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
-use std::{fs, io};
 
 use serde::{Deserialize, Serialize};
 
 use super::Scope;
+use super::private_directory::{PrivateDirectory, WORKTREES, is_vacant};
 use crate::git::ActiveSetting;
 use crate::git::user::expand_home;
 use crate::mounts::{Mount, Mounts};
-use crate::paths::{FileId, entries, file_id, read_regular, resolve};
+use crate::paths::{FileId, entries, file_id, resolve};
 
 /// The protected names, each of which is read-only if it exists. The list beside a directory has
-/// the entries in it that are executed: if the directory is missing, only those are reported when
-/// they appear, and not the directory itself.
+/// the entries in it that tools run by themselves. A missing directory with such a list becomes
+/// private. Where that does not apply, only those entries are reported when they appear.
 #[rustfmt::skip]
 const PROTECTED: &[(&str, &[&str])] = &[
     // Coding agents
@@ -48,9 +47,6 @@ const PROTECTED: &[(&str, &[&str])] = &[
     (".zshrc", &[]),
 ];
 
-/// Claude Code keeps whole checkouts here, so it stays writable inside the read-only `.claude`.
-const WORKTREES: &str = ".claude/worktrees";
-
 pub(super) fn is_listed(name: &OsStr) -> bool {
     PROTECTED.iter().any(|(listed, _)| name == *listed)
 }
@@ -62,7 +58,10 @@ pub(crate) fn is_protected_name(path: &Path) -> bool {
 }
 
 #[derive(Default, Deserialize, Serialize)]
-pub(super) struct ProtectedFiles(BTreeMap<PathBuf, Expected>);
+pub(super) struct ProtectedFiles {
+    expected: BTreeMap<PathBuf, Expected>,
+    pub(super) private: Vec<PrivateDirectory>,
+}
 
 /// What was at a path when the command started.
 #[derive(Deserialize, Serialize)]
@@ -76,14 +75,20 @@ impl ProtectedFiles {
     /// Protects the well-known names in a directory that the user may open as a project.
     pub(super) fn protect_directory(&mut self, dir: &Path, scope: &Scope, mounts: &mut Mounts) {
         // This directory has been handled already.
-        if self.0.contains_key(&dir.join(PROTECTED[0].0)) {
+        if self.expected.contains_key(&dir.join(PROTECTED[0].0)) {
             return;
         }
 
+        // Other directories of `--write` usually hold results or caches.
+        let is_project = dir == scope.working_dir || dir.join(".git").exists();
+
         for (name, executed) in PROTECTED {
             let path = dir.join(name);
-            let is_partly_lifted = scope.named.iter().any(|named| named.starts_with(&path));
+            if is_project && !executed.is_empty() && self.make_private(&path, scope, mounts) {
+                continue;
+            }
 
+            let is_partly_lifted = scope.named.iter().any(|named| named.starts_with(&path));
             if executed.is_empty() || (path.exists() && !is_partly_lifted) {
                 self.protect(&path, scope, mounts);
             } else {
@@ -95,7 +100,7 @@ impl ProtectedFiles {
 
         // The command cannot create this inside a read-only directory. git does not show an empty
         // directory.
-        let worktrees = dir.join(WORKTREES);
+        let worktrees = dir.join(".claude").join(WORKTREES);
         if resolve(&worktrees).links.is_empty()
             && mounts.shows_writable(dir)
             && dir.join(".git").exists()
@@ -103,6 +108,23 @@ impl ProtectedFiles {
         {
             mounts.bind(&worktrees, Mount::Write);
         }
+    }
+
+    /// Mounts a private directory at `path` if that is vacant, and returns whether it has done so.
+    fn make_private(&mut self, path: &Path, scope: &Scope, mounts: &mut Mounts) -> bool {
+        let is_named = scope.named.iter().any(|named| named.starts_with(path));
+        if is_named || !scope.covers(path) || !mounts.shows_writable(path) || !is_vacant(path) {
+            return false;
+        }
+        // If the user cannot create it, neither can the command.
+        let Ok(private) = PrivateDirectory::mount(path, &scope.store, mounts) else {
+            return false;
+        };
+
+        self.private.push(private);
+        let expected = identity(path).map_or(Expected::Missing, Expected::ReadOnly);
+        self.expected.insert(path.to_owned(), expected);
+        true
     }
 
     /// Protects the hooks and the further configuration files that git's configuration names.
@@ -127,7 +149,8 @@ impl ProtectedFiles {
             }
             if setting.is_any(&["include.path", "includeif.*.path"]) {
                 self.protect(&file.with_file_name("").join(named), scope, mounts);
-            } else if setting.key == "core.hookspath"
+            } else if (setting.key == "core.hookspath"
+                && !self.make_private(&resolve(&root.join(&named)).real, scope, mounts))
                 || (setting.key == "core.fsmonitor" && root.join(&named).is_file())
             {
                 self.protect(&root.join(named), scope, mounts);
@@ -145,7 +168,7 @@ impl ProtectedFiles {
         }
         for (link, target) in resolved.links {
             if mounts.shows_writable(&link) {
-                self.0.insert(link, Expected::Link(target));
+                self.expected.insert(link, Expected::Link(target));
             }
         }
 
@@ -154,7 +177,7 @@ impl ProtectedFiles {
             return;
         }
         let Some(file) = identity(&path) else {
-            self.0.insert(path, Expected::Missing);
+            self.expected.insert(path, Expected::Missing);
             return;
         };
 
@@ -170,13 +193,13 @@ impl ProtectedFiles {
             self.protect(&entry.path(), scope, mounts);
         }
 
-        self.0.insert(path, Expected::ReadOnly(file));
+        self.expected.insert(path, Expected::ReadOnly(file));
     }
 
-    /// The paths that are mounted read-only.
+    /// The paths that the command cannot change in the project.
     pub(super) fn read_only(&self) -> impl Iterator<Item = &Path> {
         let mounted = self
-            .0
+            .expected
             .iter()
             .filter(|(_, expected)| matches!(expected, Expected::ReadOnly(_)));
         mounted.map(|(path, _)| path.as_path())
@@ -188,7 +211,7 @@ impl ProtectedFiles {
     /// mount, so that the command can write the new file too.
     pub(super) fn changed(&self) -> BTreeSet<PathBuf> {
         let mut changed = BTreeSet::new();
-        for (path, expected) in &self.0 {
+        for (path, expected) in &self.expected {
             let current = file_id(path);
 
             // No parent was a link at the start.
@@ -221,33 +244,4 @@ type Identity = (FileId, Option<SystemTime>);
 
 fn identity(path: &Path) -> Option<Identity> {
     Some((file_id(path)?, path.symlink_metadata().ok()?.created().ok()))
-}
-
-/// Husky regenerates `.husky/_` during every `npm install`, and fails if it cannot. So the command
-/// gets a disposable copy.
-pub(super) fn copy_husky_scripts(
-    root: &Path,
-    scratch: &Path,
-    mounts: &mut Mounts,
-) -> io::Result<()> {
-    let generated = root.join(".husky/_");
-    let is_protected = mounts.shows_writable(root) && !mounts.shows_writable(&generated);
-    if !is_protected
-        || !resolve(&generated).links.is_empty()
-        || fs::create_dir_all(&generated).is_err()
-    {
-        return Ok(());
-    }
-
-    let copies = scratch.join("husky");
-    fs::create_dir(&copies)?;
-    for entry in entries(&generated) {
-        if let Ok(script) = read_regular(&entry.path()) {
-            let copy = copies.join(entry.file_name());
-            fs::write(&copy, script)?;
-            fs::set_permissions(copy, fs::Permissions::from_mode(0o755))?;
-        }
-    }
-    mounts.insert(generated, Mount::Write(copies));
-    Ok(())
 }

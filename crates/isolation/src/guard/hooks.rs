@@ -1,20 +1,21 @@
-//! Gives an isolated command git hooks that refuse a rebase or a merge which would change one of
-//! the files that are mounted read-only for the user's protection, such as `.envrc`.
+//! Gives an isolated command git hooks that refuse what would go wrong at a file that it cannot
+//! change in the project, such as `.envrc`.
 //!
-//! git does not check whether it can write a file. It would update the other files, fail at the
-//! protected one, and leave the checkout halfway between two commits. The hooks exist only in the
-//! sandbox, in a copy of the repository's hooks directory.
+//! git does not check whether it can write a file. A merge would update the other files, and leave
+//! the checkout halfway between two commits. After a switch, the next commit would undo the new
+//! branch's changes to that file. The hooks exist only in the sandbox, in a copy of the hooks
+//! directory.
 
-use std::ffi::OsStr;
 use std::fs::{self, Permissions};
 use std::io;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::Path;
 
-use super::files::ProtectedFiles;
+use crate::git::ActiveSetting;
+use crate::home;
 use crate::mounts::{Mount, Mounts};
-use crate::paths::entries;
+use crate::paths::{entries, resolve};
 use crate::project::Project;
 
 /// The script takes the role of each of these hooks, unless the repository has its own.
@@ -25,41 +26,61 @@ const SCRIPT: &str = include_str!("refuse-protected.sh");
 /// from each further one.
 const PATHS_FILE: &str = "evermint-protected";
 
-/// Mounts a copy of the repository's hooks, with the checks added. Does nothing if the checkout has
-/// no read-only file, or if its hooks are not protected.
-pub(super) fn add_checks(
-    project: &Project,
-    files: &ProtectedFiles,
+/// Replaces each read-only directory of hooks by a copy with the checks for the paths in `protected`.
+pub(super) fn add_checks<'a>(
+    project: &'a Project,
+    protected: impl Iterator<Item = &'a Path>,
+    settings: &[ActiveSetting],
     scratch: &Path,
     mounts: &mut Mounts,
 ) -> io::Result<()> {
-    let Some(hooks) = project.repository.as_ref().map(|dir| dir.join("hooks")) else {
-        return Ok(());
-    };
-    let protected = files
-        .read_only()
-        .filter_map(|path| path.strip_prefix(&project.root).ok());
-    let protected = Vec::from_iter(protected.filter(|path| !path.starts_with(".git")));
-    if protected.is_empty() || !mounts.is_read_only_mount(&hooks) {
-        return Ok(());
+    let root = project.root.as_path();
+    let protected = protected.filter_map(|path| path.strip_prefix(root).ok());
+    let lines = [root]
+        .into_iter()
+        .chain(protected.filter(|path| !path.starts_with(".git")));
+    let lines = Vec::from_iter(lines.map(|path| [path.as_os_str().as_bytes(), b"\n"].concat()));
+    let ignored = [HOOKS[0], HOOKS[1], PATHS_FILE, ".gitignore\n"].join("\n");
+
+    // Husky regenerates this directory during every `npm install`, and fails if it cannot. So its
+    // copy is writable.
+    let husky = root.join(".husky/_");
+    let has_husky = mounts.shows_writable(root)
+        && !mounts.shows_writable(&husky)
+        && resolve(&husky).links.is_empty()
+        && fs::create_dir_all(&husky).is_ok();
+
+    let named = settings
+        .iter()
+        .rfind(|active| active.is_local && active.setting.key == "core.hookspath")
+        .map(|active| resolve(&root.join(&active.setting.value)).real);
+    let mut dirs = Vec::from_iter(project.repository.iter().map(|dir| dir.join("hooks")));
+    // git would show the checks as new files beside the project's own ignore rules.
+    dirs.extend(named.filter(|dir| !dir.join(".gitignore").exists()));
+    dirs.retain(|dir| mounts.is_read_only_mount(dir) && mounts.is_writable(dir));
+    if has_husky {
+        dirs.push(husky.clone());
     }
 
-    let copy = scratch.join("hooks");
-    if copy_directory(&hooks, &copy).is_err() {
+    for dir in dirs {
         // The user's own hooks matter more than these checks.
-        return Ok(());
-    }
+        let copy = scratch.join(home::unique_name(&dir));
+        if copy_directory(&dir, &copy).is_err() {
+            continue;
+        }
 
-    let lines = [project.root.as_path()].into_iter().chain(protected);
-    let lines = Vec::from_iter(lines.map(|path| path.as_os_str().as_bytes()));
-    create_new(
-        &copy.join(PATHS_FILE),
-        &[&lines.join(&b'\n')[..], b"\n"].concat(),
-    )?;
-    for name in HOOKS {
-        create_new(&copy.join(name), SCRIPT.as_bytes())?;
+        create_new(&copy.join(PATHS_FILE), &lines.concat())?;
+        create_new(&copy.join(".gitignore"), ignored.as_bytes())?;
+        for name in HOOKS {
+            create_new(&copy.join(name), SCRIPT.as_bytes())?;
+        }
+        let mount = if dir == husky {
+            Mount::Write
+        } else {
+            Mount::Read
+        };
+        mounts.insert(dir, mount(copy));
     }
-    mounts.insert(hooks, Mount::Read(copy));
     Ok(())
 }
 
@@ -72,7 +93,7 @@ fn create_new(path: &Path, content: &[u8]) -> io::Result<()> {
     fs::set_permissions(path, Permissions::from_mode(0o755))
 }
 
-/// Copies everything but git's samples, without following links.
+/// Copies a tree without following links.
 fn copy_directory(from: &Path, to: &Path) -> io::Result<()> {
     fs::create_dir(to)?;
     for entry in entries(from) {
@@ -83,7 +104,7 @@ fn copy_directory(from: &Path, to: &Path) -> io::Result<()> {
             symlink(source.read_link()?, target)?;
         } else if kind.is_dir() {
             copy_directory(&source, &target)?;
-        } else if kind.is_file() && source.extension() != Some(OsStr::new("sample")) {
+        } else if kind.is_file() {
             fs::copy(source, target)?;
         }
     }

@@ -1,27 +1,35 @@
 //! Keeps an isolated command from leaving behind something that git, an editor or a coding agent
 //! would later run outside the sandbox, such as a hook or `.envrc`.
 //!
-//! The `Guard` mounts such files read-only if they exist. A mount cannot stop a file from being
-//! created, so the guard also checks the project once, after the command has exited. It cannot tell
-//! the command's changes from the user's. It therefore only reports files in the working tree
-//! (`files`), and disables only hooks and commands inside git directories (`repositories`,
-//! `config`). The user can *lift* the protection of a path by naming it with `--write`.
+//! The `Guard` mounts such files read-only if they exist, and gives the command a private version of
+//! a missing directory. A mount cannot stop a single file from being created, so the guard also
+//! checks the project once, after the command has exited. It cannot tell the command's changes from
+//! the user's. It therefore only reports files in the working tree (`files`), and disables only
+//! hooks and commands inside git directories (`repositories`, `config`). The user can *lift* the
+//! protection of a path by naming it with `--write`.
 
 mod config;
 mod config_changes;
+mod config_link;
 mod files;
 mod hooks;
+mod lease;
+mod private_directory;
 mod repositories;
 mod scan;
+mod secrets;
 pub(crate) mod standby;
+mod temporary_home;
 
 use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use evermint_agent::Agent;
 pub(crate) use files::is_protected_name;
 use serde::{Deserialize, Serialize};
 
+use self::temporary_home::TemporaryHome;
 use crate::Warn;
 use crate::git::{self, ActiveSetting, Git};
 use crate::mounts::Mounts;
@@ -35,6 +43,9 @@ const OTHER_DIRECTORY_DEPTH: usize = 2;
 /// Most warnings that are kept for the end of a run.
 const WARNINGS_MAX: usize = 50;
 
+/// Most kept files that a warning lists.
+const LISTED_MAX: usize = 10;
+
 /// What the project looked like before the run. It is serializable so that `standby` can run the
 /// check if the agent is killed.
 #[derive(Deserialize, Serialize)]
@@ -42,6 +53,7 @@ pub(crate) struct Guard {
     scope: Scope,
     files: files::ProtectedFiles,
     repositories: repositories::Repositories,
+    temporary_home: Option<TemporaryHome>,
 }
 
 /// What the guard is responsible for, and what it has to report.
@@ -54,17 +66,22 @@ struct Scope {
     writable: Vec<PathBuf>,
     /// The directory that holds the command's home, unless that is temporary.
     kept_home: Option<PathBuf>,
+    /// The directory that holds what the command writes outside the project.
+    store: PathBuf,
     /// The paths of `--write`.
     named: Vec<PathBuf>,
     warnings: BTreeSet<String>,
 }
 
 impl Guard {
-    /// Records the state of the project, and adds the mounts that protect it.
+    /// Records the state of the project, and adds the mounts that protect it. `can_pin` says
+    /// whether the sandbox can pin the [`links`](Self::links).
     pub(crate) fn new(
+        agent: &Agent,
         project: &Project,
         git: &Git,
         settings: &[ActiveSetting],
+        can_pin: bool,
         mounts: &mut Mounts,
         warn: Warn,
     ) -> io::Result<Self> {
@@ -75,15 +92,20 @@ impl Guard {
                 working_dir: project.working_dir.clone(),
                 writable: mounts.writable().cloned().collect(),
                 kept_home: project.kept_home.clone(),
+                store: project.store.clone(),
                 named: project.write.clone(),
                 warnings: BTreeSet::new(),
             },
             files: files::ProtectedFiles::default(),
-            repositories: repositories::Repositories::new(git.clone()),
+            repositories: repositories::Repositories::new(config::Configs::new(
+                git.clone(),
+                can_pin,
+            )),
+            temporary_home: None,
         };
 
         if let Some(repository) = &project.repository {
-            guard.protect_repository(repository, mounts)?;
+            guard.protect_repository(repository, mounts);
             if !repository.starts_with(&project.root) {
                 guard.repositories.search_later(repository, usize::MAX, 0);
             }
@@ -94,7 +116,7 @@ impl Guard {
         } else {
             usize::MAX
         };
-        guard.protect_tree(&project.root, depth, mounts, warn)?;
+        guard.protect_tree(&project.root, depth, mounts, warn);
 
         // Also protect the other writable directories, including the user's real home if the
         // command gets that.
@@ -107,7 +129,7 @@ impl Guard {
                 && !dir.starts_with(&project.root)
                 && !guard.scope.is_lifted(&dir.join(".git"))
             {
-                guard.protect_tree(dir, OTHER_DIRECTORY_DEPTH, mounts, warn)?;
+                guard.protect_tree(dir, OTHER_DIRECTORY_DEPTH, mounts, warn);
             }
         }
 
@@ -117,21 +139,25 @@ impl Guard {
         guard
             .files
             .protect_named_by_git(settings, &project.root, &guard.scope, mounts);
-        files::copy_husky_scripts(&project.root, &git.scratch, mounts)?;
-        hooks::add_checks(project, &guard.files, &git.scratch, mounts)?;
+
+        let concealed = secrets::conceal(agent, project, &guard.scope, &git.scratch, mounts)?;
+        let protected = guard
+            .files
+            .read_only()
+            .chain(concealed.iter().map(PathBuf::as_path));
+        hooks::add_checks(project, protected, settings, &git.scratch, mounts)?;
         Ok(guard)
+    }
+
+    /// Mounts the empty directory `dir` as the home, until the check at the end.
+    pub(crate) fn mount_temporary_home(&mut self, dir: &Path, project: &Path, mounts: &mut Mounts) {
+        self.temporary_home = Some(TemporaryHome::mount(dir, project, mounts));
     }
 
     /// Protects the repositories and the well-known files in a writable tree, and schedules the
     /// tree for the check at the end. Also keeps tools from deleting virtual environments whose
     /// Python is not visible.
-    fn protect_tree(
-        &mut self,
-        root: &Path,
-        depth: usize,
-        mounts: &mut Mounts,
-        warn: Warn,
-    ) -> io::Result<()> {
+    fn protect_tree(&mut self, root: &Path, depth: usize, mounts: &mut Mounts, warn: Warn) {
         let survey = scan::survey(root, depth);
         self.repositories
             .search_later(root, depth, survey.complete_depth);
@@ -149,7 +175,7 @@ impl Guard {
 
             let is_project = checkout == root || (!is_checkout && checkout.parent() == Some(root));
             if is_project && self.repositories.can_seal_more() {
-                self.protect_repository(repository, mounts)?;
+                self.protect_repository(repository, mounts);
                 self.files.protect_directory(checkout, &self.scope, mounts);
             }
             if is_project && !checkout.join(".git").is_dir() {
@@ -173,22 +199,19 @@ impl Guard {
                 crate::tools::preserve_virtual_environment(dir, mounts, warn);
             }
         }
-        Ok(())
     }
 
     /// Records a repository, and mounts its hooks and configuration read-only.
-    fn protect_repository(&mut self, repository: &Path, mounts: &mut Mounts) -> io::Result<()> {
+    fn protect_repository(&mut self, repository: &Path, mounts: &mut Mounts) {
         self.repositories.record(repository, &self.scope, mounts);
-        for link in self.repositories.seal(repository, &self.scope, mounts)? {
+        for link in self.repositories.seal(repository, &self.scope, mounts) {
             self.files.protect(&link, &self.scope, mounts);
         }
-        Ok(())
     }
 
-    /// Each git configuration file, and the symbolic link to the command's private copy that is to
-    /// be mounted over it.
-    pub(crate) fn redirects(&self) -> Vec<(PathBuf, PathBuf)> {
-        self.repositories.configs.redirects()
+    /// The links to git's configuration, which the command must not be able to replace.
+    pub(crate) fn links(&self) -> Vec<PathBuf> {
+        self.repositories.configs.links().cloned().collect()
     }
 
     /// Keeps the command's `git worktree prune` from deleting a worktree that the user has added
@@ -199,6 +222,14 @@ impl Guard {
 
     /// Checks the whole project after the last process in the sandbox has exited.
     pub(crate) fn finish(mut self, warn: Warn) {
+        // A limit applies to the warnings, and these say where work is.
+        if let Some(home) = &self.temporary_home {
+            home.finish(&mut self.scope);
+        }
+        for private in &self.files.private {
+            private.report(&mut self.scope);
+        }
+
         self.repositories.finish(&mut self.scope);
         for warning in &self.scope.warnings {
             warn(warning);
@@ -246,6 +277,16 @@ impl Scope {
     fn display(&self, path: &Path) -> String {
         let relative = path.strip_prefix(&self.working_dir).unwrap_or(path);
         relative.to_string_lossy().escape_debug().to_string()
+    }
+
+    /// The first of `files` as indented lines, each of which begins with a line break.
+    fn list(&self, files: &[PathBuf]) -> String {
+        let mut lines =
+            Vec::from_iter(files.iter().take(LISTED_MAX).map(|file| self.display(file)));
+        if files.len() > LISTED_MAX {
+            lines.push(format!("and {} more", files.len() - LISTED_MAX));
+        }
+        String::from_iter(lines.iter().map(|line| format!("\n    {line}")))
     }
 
     /// Keeps a warning for the end of the run.

@@ -16,16 +16,15 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
 use super::Scope;
-use super::config::{CONFIG_FILES, Configs};
+use super::config::Configs;
 use super::scan::{self, Found};
-use crate::git::{self, Git};
+use crate::git::{self, CONFIG_FILES};
 use crate::mounts::{Mount, Mounts};
 use crate::paths::{
     ChangeTime, Entry, FileId, QUARANTINED, change_time, entries, file_id, read_regular, resolve,
@@ -76,9 +75,9 @@ struct Tree {
 }
 
 impl Repositories {
-    pub(super) fn new(git: Git) -> Self {
+    pub(super) fn new(configs: Configs) -> Self {
         Self {
-            configs: Configs::new(git),
+            configs,
             trees: Vec::new(),
             known: BTreeSet::new(),
             trusted: BTreeSet::new(),
@@ -113,7 +112,8 @@ impl Repositories {
         let others = ["commondir", "hooks"]
             .iter()
             .chain(&CONFIG_FILES)
-            .map(|name| dir.join(name));
+            .map(|name| dir.join(name))
+            .flat_map(|path| [git::config_file(&path), path]);
         self.trusted
             .extend(hooks.chain(others).filter_map(|path| version(&path)));
 
@@ -151,13 +151,13 @@ impl Repositories {
         repository: &Path,
         scope: &Scope,
         mounts: &mut Mounts,
-    ) -> io::Result<Vec<PathBuf>> {
+    ) -> Vec<PathBuf> {
         let mut links = Vec::new();
 
         // A repository that the sandbox hides, or shows read-only, must not get the writable mount
         // below.
         if !mounts.shows_writable(repository) || scope.is_lifted(repository) {
-            return Ok(links);
+            return links;
         }
 
         // A mount point cannot be renamed or replaced.
@@ -189,22 +189,25 @@ impl Repositories {
 
             for name in ["commondir", "gitdir", "hooks"].iter().chain(&CONFIG_FILES) {
                 let path = dir.join(name);
-                if path.is_symlink() {
-                    links.push(path);
-                } else if path.exists()
-                    && !scope.named.iter().any(|named| named.starts_with(&path))
-                    && scope.covers(&path)
+                let file = git::config_file(&path);
+                if scope.named.iter().any(|named| named.starts_with(&file)) || !scope.covers(&file)
                 {
+                    continue;
+                }
+
+                if self.configs.copy_for_command(&path, mounts).is_ok() {
+                    self.trusted.extend(version(&path));
+                } else if path.is_symlink() {
+                    links.push(path);
+                } else if path.exists() {
                     mounts.bind(&path, Mount::Read);
                     if path == hooks {
                         self.read_only_hooks.extend(file_id(&path));
-                    } else if CONFIG_FILES.contains(name) {
-                        self.configs.copy_for_command(&path, mounts)?;
                     }
                 }
             }
         }
-        Ok(links)
+        links
     }
 
     /// The check after the run: reviews all repositories, saves the harmless changes from the
@@ -217,7 +220,6 @@ impl Repositories {
 
         for dir in &self.known {
             check_pending_rebase(dir, scope);
-            self.warn_of_lost_worktrees(dir, scope);
 
             for (worktree, _) in worktrees(dir) {
                 if let Ok(lock) = Entry::at(&worktree.join("locked"))
@@ -231,23 +233,6 @@ impl Repositories {
                         scope.display(&worktree)
                     ));
                 }
-            }
-        }
-    }
-
-    /// Warns of worktrees that the command created in a place that existed only inside the sandbox.
-    fn warn_of_lost_worktrees(&self, repository: &Path, scope: &mut Scope) {
-        for dir in entries(&repository.join("worktrees")).map(|entry| entry.path()) {
-            if !self.known.contains(&dir)
-                && let Some(checkout) = git::linked_checkout(&dir)
-                && !checkout.exists()
-                && !scope.is_writable(&checkout)
-            {
-                let shown = scope.display(&checkout);
-                scope.warn(format!(
-                    "the worktree {shown} existed only inside the sandbox; its commits are kept, \
-                     and `git worktree prune` frees its branch"
-                ));
             }
         }
     }
@@ -300,6 +285,7 @@ impl Repositories {
                 // profile.
                 Found::NewLink(path) => {
                     if path.is_symlink()
+                        && git::config_file(&path) == path
                         && !is_inert(&path)
                         && !path.parent().is_some_and(|dir| self.is_read_only(dir))
                     {
@@ -393,7 +379,11 @@ impl Repositories {
 
         for path in CONFIG_FILES.map(|name| dir.join(name)) {
             let is_directory = path.is_dir() && !path.is_symlink();
-            if is_new(&path) && scope.covers(&path) && !is_directory {
+            let file = git::config_file(&path);
+            // Behind this run's own link, only the user can have made a change.
+            let is_hidden = self.configs.links().any(|link| *link == path);
+            let is_changed = is_new(&path) || (!is_hidden && is_new(&file));
+            if is_changed && scope.covers(&file) && !is_directory {
                 self.configs.review(&path, scope);
             }
         }

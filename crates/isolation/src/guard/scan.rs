@@ -10,6 +10,8 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use super::files::is_listed;
+use super::private_directory::is_vacant;
+use super::secrets::may_hold_keys;
 use crate::git::{common_directory, directory_of, is_git_directory};
 use crate::paths::{ChangeTime, change_time, entries, make_accessible};
 
@@ -28,6 +30,8 @@ pub(super) struct Survey {
     pub(super) bare_repositories: Vec<PathBuf>,
     /// Automatically executed files, such as `.envrc`, in the subdirectories near the top.
     pub(super) protected: Vec<PathBuf>,
+    /// Files such as `.env`.
+    pub(super) settings: Vec<PathBuf>,
     pub(super) virtual_environments: Vec<PathBuf>,
     /// Every repository down to this depth was found.
     pub(super) complete_depth: usize,
@@ -68,8 +72,12 @@ pub(super) fn survey(root: &Path, depth_max: usize) -> Survey {
                 && survey.protected.len() < SUBPROJECT_FILES_MAX
                 && is_listed(&name)
                 && !is_generated(&dir, depth)
+                && !is_vacant(&entry.path())
             {
                 survey.protected.push(entry.path());
+            }
+            if may_hold_keys(&entry.path()) {
+                survey.settings.push(entry.path());
             }
             if name != ".git" && entry.file_type().is_ok_and(|kind| kind.is_dir()) {
                 directories_left -= 1;
