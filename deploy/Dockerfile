@@ -24,6 +24,6 @@ VOLUME /var/lib/evermint
 EXPOSE 7443 7444 7445
 # With TLS, `evermint health` needs the API's name and CA. The admin listener needs neither.
 HEALTHCHECK --interval=10s --timeout=5s --start-period=30s CMD bash -c 'at=${EVERMINT_ADMIN_LISTEN:-127.0.0.1:7445}; host=${at%:*}; exec 3<>"/dev/tcp/${host//[][]/}/${at##*:}" && printf "GET /readyz HTTP/1.0\r\nHost: localhost\r\n\r\n" >&3 && head -n 1 <&3 | grep " 200 "' || evermint health || exit 1
-# After SIGTERM, running mints finish: use --stop-timeout 40.
+# After SIGTERM, running mints finish: use --stop-timeout 190.
 ENTRYPOINT ["evermint"]
 CMD ["serve"]

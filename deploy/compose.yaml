@@ -11,7 +11,7 @@ x-replica: &replica
   image: evermint
   pull_policy: never
   restart: unless-stopped
-  stop_grace_period: 40s
+  stop_grace_period: 190s
   network_mode: host
   depends_on:
     key: { condition: service_completed_successfully }

@@ -147,13 +147,13 @@ tests:
     alert_rule_test:
       - { alertname: EvermintIssuerLosesGrants, eval_time: 2m }
       - alertname: EvermintIssuerLosesGrants
-        eval_time: 4m
+        eval_time: 3m
         exp_alerts:
           - exp_labels: { severity: critical, job: evermint, issuer: idp.example.com }
             exp_annotations:
-              summary: Failed mints at idp.example.com destroy grants
+              summary: Grants were lost with responses of idp.example.com
               runbook: docs/guides/alerts.md#tokens
-              description: Its mints are held back. `evermint doctor` says who has to log in again.
+              description: "`evermint doctor` says how many, and who has to log in again."
 
   - name: an issuer that does not answer
     interval: 30s

@@ -76,12 +76,11 @@ groups:
 
       - alert: EvermintIssuerLosesGrants
         expr: max by (job, issuer) (evermint_issuer_losing_grants) > 0
-        for: 1m
         labels: { severity: critical }
         annotations:
-          summary: Failed mints at {{ $labels.issuer }} destroy grants
+          summary: Grants were lost with responses of {{ $labels.issuer }}
           runbook: docs/guides/alerts.md#tokens
-          description: Its mints are held back. `evermint doctor` says who has to log in again.
+          description: "`evermint doctor` says how many, and who has to log in again."
 
       - alert: EvermintIssuerUnavailable
         expr: max by (job, issuer) (evermint_issuer_breaker_open) > 0

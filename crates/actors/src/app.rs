@@ -24,6 +24,7 @@ use crate::keyed_mutex::KeyedMutex;
 use crate::offer_pacer::OfferPacer;
 use crate::readers::AnnouncedReaders;
 use crate::responses::Responses;
+use crate::running::RunningMints;
 
 /// The dependencies and the process-wide state of the actors.
 pub(crate) struct AppState {
@@ -43,6 +44,7 @@ pub(crate) struct AppState {
     /// Keeps a restarted actor from overlapping with the request or the journal write of its
     /// predecessor.
     pub(crate) mint_locks: KeyedMutex,
+    pub(crate) running_mints: RunningMints,
     /// Limits how fast credentials are passed to other replicas while their issuer is unreachable.
     pub(crate) offers: OfferPacer,
     /// The credentials for which a reader is waiting on some replica.

@@ -145,6 +145,10 @@ impl MintDeadline for ClockDeadline {
         self.deadline.remaining_for_response(self.clock.read())
     }
 
+    fn remaining_for_late_response(&self) -> Duration {
+        self.deadline.remaining_for_late_response(self.clock.read())
+    }
+
     fn admission(&self) -> Option<Admission> {
         let admission = self.admission.lock();
         admission.unwrap_or_else(PoisonError::into_inner).take()

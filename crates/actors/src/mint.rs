@@ -24,10 +24,11 @@ use evermint_core::client_secrets;
 use evermint_core::credential::{Credential, Reason, RefreshConfig};
 use evermint_core::derived::Derivation;
 use evermint_core::granted::{Granted, Scopes};
-use evermint_core::id::Position;
+use evermint_core::id::{CredentialId, Position};
 use evermint_core::login_material::{LoginAccessToken, LoginMaterial};
+use evermint_core::losses::GrantSource;
 use evermint_core::mint::{
-    Admission, DueMint, Failure, FailureClass, FailureKind, MintOrder, Minted, SealedMint,
+    Admission, Blocked, DueMint, Failure, FailureClass, FailureKind, MintOrder, Minted, SealedMint,
 };
 use evermint_core::priority::Priority;
 use evermint_core::requester::Requester;
@@ -65,6 +66,18 @@ pub(crate) fn admission(
     .unwrap_or_else(|| Box::pin(ready(Box::new(()) as Admission)))
 }
 
+/// What keeps the next mint of a credential from being admitted.
+pub(crate) fn blocked(app: &AppState, id: &CredentialId) -> Option<Blocked> {
+    let facts = app.facts(&app.view.state(), id);
+    let credential = facts.credential.as_ref()?;
+    let borrower = facts.next_borrower();
+    let priority = app.rank(id, borrower.unwrap_or(credential)).priority;
+    let derivation = facts.derivation(credential, borrower);
+    with_due_mint(app, credential, derivation.as_ref(), priority, |due| {
+        app.minter.blocked(due)
+    })?
+}
+
 /// Describes the next mint of a credential to `inspect`, with the details that decide its issuer's
 /// queue and its priority there. Returns `None` if its material cannot be decrypted or put
 /// together.
@@ -83,10 +96,14 @@ pub(crate) fn with_due_mint<T>(
 
     if let Some(derivation) = derivation {
         let (config, secrets) = input(app, credential, Some(derivation)).ok()?;
+        let requester = Requester {
+            source: GrantSource::for_credential(credential),
+            ..Requester::new(&derivation.child, &config)
+        };
         return Some(inspect(DueMint {
             config: &config,
             secrets: &secrets,
-            requester: &Requester::new(&derivation.child, &config),
+            requester: &requester,
             priority,
             needed_by: needed_by(&derivation.child),
             is_first: is_untried(&derivation.child),
@@ -185,6 +202,7 @@ pub(crate) async fn run(
     admission: Option<Admission>,
     abort: oneshot::Receiver<()>,
 ) -> Result<SealedMint, Failure> {
+    let _running = app.running_mints.enter();
     let result = tokio::select! {
         result = mint_catching_panics(app, &task, admission) => result,
         // The request may already have reached the issuer.
@@ -242,7 +260,8 @@ async fn mint(
     let minted = app.minter.mint(order).await;
     let minted = minted
         .map_err(|failure| without_current_key(app, &task.credential, failure))
-        .map_err(|failure| delay_retry_for_operator(app, task, failure))?;
+        .map_err(|failure| delay_retry_for_operator(app, task, failure))
+        .map_err(|failure| mark_lost_response(app, failure))?;
     check(Point::AfterAnswer, key).map_err(|e| failure(FailureClass::Unclear, e.to_string()))?;
 
     // The refresh token belongs to the credential with the ticket, and the access token to its
@@ -313,6 +332,14 @@ async fn wait_for_ticket(app: &AppState, task: &MintTask) -> Result<(MintTask, U
 
     let cause = "the mint's ticket is no longer valid, or has not reached this replica in time";
     Err(failure(FailureClass::Unsent, cause.to_owned()))
+}
+
+/// Tells the cluster that this process has seen the response get lost, so that no crash is to blame.
+fn mark_lost_response(app: &AppState, mut failure: Failure) -> Failure {
+    if failure.class == FailureClass::Unclear && app.view.state().has(Feature::CountedLosses) {
+        failure.kind = FailureKind::LostResponse;
+    }
+    failure
 }
 
 /// Delays the retry of a mint whose response is stored: it may contain the new refresh token, and

@@ -21,12 +21,17 @@ use crate::offer_pacer::OfferPacer;
 use crate::placement::{PlacementActor, PlacementMsg};
 use crate::readers::AnnouncedReaders;
 use crate::recovery::RecoveryActor;
-use crate::reschedule;
 use crate::responses::Responses;
 use crate::revocation::RevocationActor;
+use crate::running::RunningMints;
+use crate::{losses, mint, reschedule};
 
 /// Delay before a failed actor is restarted.
 const RESTART_DELAY: Duration = Duration::from_secs(1);
+
+/// How long a replica that stops tries to commit its last result. Without a leader, the result stays
+/// in the journal.
+const COMMIT_WAIT: Duration = Duration::from_secs(30);
 
 /// The dependencies of the actor tree.
 pub struct Config {
@@ -66,6 +71,7 @@ pub struct Tree {
     _journal_watch: AbortOnDropHandle<()>,
     /// The task that continues the changes of connectors.
     _reschedules: AbortOnDropHandle<()>,
+    _losses: AbortOnDropHandle<()>,
     app: Arc<AppState>,
 }
 
@@ -87,12 +93,19 @@ impl Tree {
             journal,
             responses: config.responses,
             mint_locks: KeyedMutex::default(),
+            running_mints: RunningMints::default(),
             offers: OfferPacer::default(),
             readers: AnnouncedReaders::default(),
             has_reschedules: Notify::new(),
             me: Identity { replica, session },
             draining: AtomicBool::new(false),
         });
+
+        let losses = losses::report(&app);
+        let explained = Arc::downgrade(&app);
+        app.view.explain_waits_with(Arc::new(move |id| {
+            mint::blocked(&*explained.upgrade()?, id)
+        }));
 
         let (root, ended) = RootActor::spawn(None, RootActor, Arc::clone(&app)).await?;
 
@@ -112,6 +125,7 @@ impl Tree {
             ended,
             _journal_watch: AbortOnDropHandle::new(tokio::spawn(watch)),
             _reschedules: AbortOnDropHandle::new(tokio::spawn(reschedules)),
+            _losses: losses,
             app,
         })
     }
@@ -122,9 +136,12 @@ impl Tree {
         self.app.draining.store(true, Ordering::Relaxed);
         let (done, drained) = oneshot::channel();
         let finished = self.root.cast(RootMsg::Drain(done)).is_ok()
-            && tokio::time::timeout(grace, drained)
-                .await
-                .is_ok_and(|done| done.is_ok());
+            && tokio::select! {
+                biased;
+                done = drained => done.is_ok(),
+                () = self.app.running_mints.idle_for(COMMIT_WAIT) => false,
+                () = tokio::time::sleep(grace) => false,
+            };
         self.root.stop(None);
         // A panic of the root also means that it has ended.
         let _ = self.ended.await;

@@ -16,7 +16,10 @@ use futures::stream::BoxStream;
 use crate::audit::Origin;
 use crate::command::{Answer, Command};
 use crate::id::{CredentialId, Position, ReplicaId, SessionId};
-use crate::mint::{Admission, DueMint, Failure, MintOrder, Minted, Outage, Probed, RevokeOrder};
+use crate::losses::{GrantSource, Losses};
+use crate::mint::{
+    Admission, Blocked, DueMint, Failure, MintOrder, Minted, Outage, Probed, RevokeOrder,
+};
 use crate::profile::login::ConnectionValue;
 use crate::record::Key;
 use crate::secret::Secret;
@@ -155,6 +158,15 @@ pub trait StateView: Send + Sync + 'static {
         Box::pin(futures::stream::pending())
     }
 
+    /// Sets the function with which this replica answers [`why_waiting`](Self::why_waiting).
+    fn explain_waits_with(&self, _explain: WaitExplainer) {}
+
+    /// Asks the owner of a credential what holds back its mint. `None` if nothing does, or if the
+    /// owner does not respond promptly.
+    fn why_waiting(&self, _credential: &CredentialId) -> BoxFuture<'static, Option<String>> {
+        Box::pin(std::future::ready(None))
+    }
+
     /// Duration of the current contact with a leader that has a quorum; zero without contact.
     fn contact_duration(&self) -> Duration;
 
@@ -235,6 +247,14 @@ pub trait Minter: Send + Sync + 'static {
     /// Ends the current pause of an [outage](Self::outage), so that one request tests the issuer.
     fn probe_now(&self, _mint: DueMint<'_>) {}
 
+    /// What keeps a mint from being admitted now.
+    fn blocked(&self, _mint: DueMint<'_>) -> Option<Blocked> {
+        None
+    }
+
+    /// Replaces what the limits know about lost grants. `now` is the cluster's time.
+    fn note_losses(&self, _losses: BTreeMap<GrantSource, Losses>, _now: UnixMs) {}
+
     /// Runs one mint. Returns by the order's deadline, after closing the connection.
     ///
     /// # Errors
@@ -248,6 +268,9 @@ pub trait Minter: Send + Sync + 'static {
     /// A [`Failure`] without secrets.
     async fn revoke(&self, order: RevokeOrder) -> Result<(), Failure>;
 }
+
+/// Finds what holds back the mint of a credential that this replica owns.
+pub type WaitExplainer = Arc<dyn Fn(&CredentialId) -> Option<Blocked> + Send + Sync>;
 
 /// Tests a refresh configuration.
 #[async_trait]

@@ -11,14 +11,17 @@ use std::time::Duration;
 use async_trait::async_trait;
 use evermint_core::credential::RefreshConfig;
 use evermint_core::id::Workspace;
+use evermint_core::losses::{GrantSource, Losses};
 use evermint_core::mint::{
-    Admission, DueMint, Failure, FailureClass, MintOrder, Minted, Outage, Probed, RevokeOrder,
+    Admission, Blocked, DueMint, Failure, FailureClass, MintOrder, Minted, Outage, Probed,
+    RevokeOrder,
 };
 use evermint_core::port::{FinishedLogin, Minter, Prober};
 use evermint_core::port::{NewClient, Registration};
 use evermint_core::profile::login::ConnectionValue;
 use evermint_core::secret::Secret;
 use evermint_core::strategy::Strategy;
+use evermint_core::time::UnixMs;
 use futures::future::BoxFuture;
 
 use crate::config::Config;
@@ -78,11 +81,6 @@ impl HttpMinter {
     /// The issuers that got requests, by host and port, and whether their circuit breaker is open.
     pub fn breakers(&self) -> Vec<(String, bool)> {
         self.context.transport.limiters.breakers()
-    }
-
-    /// The issuers whose failed mints keep costing single-use grants, by host and port.
-    pub fn losing_grants(&self) -> Vec<String> {
-        self.context.transport.limiters.losing_grants()
     }
 
     /// The commands of the strategy `exec` by name, each with the workspaces that may use it. Blocks
@@ -197,7 +195,7 @@ impl Minter for HttpMinter {
 
     fn outage(&self, mint: DueMint<'_>) -> BoxFuture<'static, Outage> {
         match self.limiter(mint) {
-            Some(limiter) => Box::pin(limiter.outage(mint.requester.clone())),
+            Some(limiter) => limiter.outage(mint),
             None => Box::pin(std::future::pending()),
         }
     }
@@ -206,6 +204,14 @@ impl Minter for HttpMinter {
         if let Some(limiter) = self.limiter(mint) {
             limiter.expedite(Some(mint.requester));
         }
+    }
+
+    fn blocked(&self, mint: DueMint<'_>) -> Option<Blocked> {
+        self.limiter(mint)?.blocked(mint)
+    }
+
+    fn note_losses(&self, losses: BTreeMap<GrantSource, Losses>, now: UnixMs) {
+        self.context.transport.limiters.note_losses(losses, now);
     }
 
     async fn mint(&self, mut order: MintOrder) -> Result<Minted, Failure> {

@@ -27,8 +27,8 @@ use tokio::time::sleep;
 /// After a crash, a replica rebuilds its store before it listens.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A replica finishes its running mints before it exits.
-const STOP_TIMEOUT: Duration = Duration::from_secs(90);
+/// A replica finishes its running mints before it exits, which can take three minutes.
+const STOP_TIMEOUT: Duration = Duration::from_secs(200);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 

@@ -19,6 +19,15 @@ impl Stop {
         })
     }
 
+    /// Like [`new`](Self::new), and SIGHUP no longer ends the process. Tools such as logrotate send
+    /// it to ask for a reload, which no service of Evermint needs.
+    pub fn for_service() -> Result<Self> {
+        // The handler stays when its stream is dropped. Unlike an ignored signal, it is not passed
+        // on to the commands that the process runs.
+        drop(signal(SignalKind::hangup()).context("cannot listen for signals")?);
+        Self::new()
+    }
+
     /// Waits for the next signal and returns its name.
     pub async fn wait(&mut self) -> &'static str {
         tokio::select! {

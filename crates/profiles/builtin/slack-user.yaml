@@ -15,6 +15,8 @@ credentials:
         revocation: {format: bearer}
         authorization_endpoint: https://slack.com/oauth/v2_user/authorize
         scopes_required: true
+        # Only the refresh tokens of apps with PKCE expire.
+        login_idle_days: 30
         login:
           redirect_uris: [https]
           pkce: false
@@ -40,4 +42,5 @@ annotations:
   verified: vendor
   sources: |-
     https://docs.slack.dev/reference/methods/oauth.v2.user.access
+    https://docs.slack.dev/changelog/2026/03/30/pkce
     https://docs.slack.dev/tools/node-slack-sdk/reference/web-api/type-aliases/OauthV2UserAccessResponse

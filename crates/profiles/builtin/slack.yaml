@@ -15,6 +15,8 @@ credentials:
         revocation: {format: bearer}
         authorization_endpoint: https://slack.com/oauth/v2/authorize
         scopes_required: true
+        # Only the refresh tokens of apps with PKCE expire.
+        login_idle_days: 30
         # With PKCE, a loopback address is a desktop redirect, which gets no bot scopes.
         login:
           redirect_uris: [https]

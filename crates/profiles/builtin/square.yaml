@@ -15,6 +15,8 @@ credentials:
         # A refresh token does not show whether its login used PKCE, which makes it single-use.
         former_replay: reusable
         authorization_endpoint: https://{SQUARE_HOST}/oauth2/authorize
+        # Only the refresh tokens of the PKCE flow expire.
+        login_idle_days: 90
         login:
           redirect_uris: [https, localhost]
           redirect_port: exact
@@ -38,5 +40,6 @@ annotations:
   refresh_token: "stays the same; one of the PKCE flow is replaced at each use"
   verified: vendor
   sources: |-
+    https://developer.squareup.com/docs/oauth-api/overview
     pypi:squareup@46.1.0.20261118
     https://github.com/NangoHQ/nango/blob/2f4c0af/packages/providers/providers.yaml

@@ -20,6 +20,8 @@ pub struct Deadline {
     pub budget: Duration,
     /// A shorter limit for sending the request: the rest of the issuer's grace period.
     pub send_within: Option<Duration>,
+    /// How long after the budget a response is still read. Nothing is sent in that time.
+    pub late_wait: Duration,
 }
 
 impl Deadline {
@@ -57,6 +59,11 @@ impl Deadline {
     pub fn remaining_for_response(&self, now: Clocks) -> Duration {
         self.budget.saturating_sub(self.spent(now))
     }
+
+    /// Like [`remaining_for_response`](Self::remaining_for_response), until the connection is closed.
+    pub fn remaining_for_late_response(&self, now: Clocks) -> Duration {
+        (self.budget + self.late_wait).saturating_sub(self.spent(now))
+    }
 }
 
 #[cfg(test)]
@@ -76,6 +83,7 @@ mod tests {
             started: clocks(100, 200, 1_000_000),
             budget: Duration::from_millis(50),
             send_within: None,
+            late_wait: Duration::ZERO,
         };
         for (what, now, left) in [
             ("nothing has passed", clocks(100, 200, 1_000_000), 50),

@@ -287,6 +287,7 @@ impl Revoker {
             number: work.tries + 1,
             deadline: Deadline {
                 send_within: None,
+                late_wait: Duration::ZERO,
                 started: now.clocks,
                 budget: facts.budget,
             },

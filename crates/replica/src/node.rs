@@ -14,7 +14,9 @@ use async_trait::async_trait;
 use evermint_core::audit::Origin;
 use evermint_core::command::{Answer, ChooseVoters, Command, Done, Kind, Refusal, RemoveReplica};
 use evermint_core::id::{CredentialId, Position, ReplicaId, SessionId, TicketId};
-use evermint_core::port::{LeaderContact, ProposeError, Proposer, StateUpdate, StateView};
+use evermint_core::port::{
+    LeaderContact, ProposeError, Proposer, StateUpdate, StateView, WaitExplainer,
+};
 use evermint_core::state::State;
 use evermint_core::time::{CalendarMs, UnixMs};
 use evermint_core::version::Feature;
@@ -605,6 +607,17 @@ impl StateView for Node {
 
     fn turned_away(&self) -> BoxStream<'static, Arc<BTreeSet<CredentialId>>> {
         self.0.local.readers.turned_away.subscribe()
+    }
+
+    fn explain_waits_with(&self, explain: WaitExplainer) {
+        self.0.local.readers.explainer.get_or_init(|| explain);
+    }
+
+    fn why_waiting(&self, credential: &CredentialId) -> BoxFuture<'static, Option<String>> {
+        Box::pin(readers::why_waiting(
+            Arc::clone(&self.0.local),
+            credential.clone(),
+        ))
     }
 
     fn max_clock_lead(&self) -> Option<Duration> {

@@ -201,6 +201,9 @@ impl Explanation {
             WaitsFor::Ticket => {
                 let url = url::Url::parse(&refresh.token_url).ok();
                 let issuer = url.as_ref().and_then(url::Url::host_str);
+                if let Some(reason) = &refresh.blocked_by {
+                    return format!("its turn at {}: {reason}", issuer.unwrap_or("the issuer"));
+                }
                 format!(
                     "its turn at {}. While an issuer is not responding, mints are tried one at a \
                      time; {} shows their errors",

@@ -24,8 +24,9 @@ Examples:
   evermint serve --peers a:7444,b:7444,c:7444 --bootstrap-expect 3 --config evermint.toml
       One of three replicas; the same command on each host, for the first start and all later ones.
 
-SIGTERM or SIGINT stops it gracefully; a second signal stops it immediately. SIGHUP ends it
-too. A replaced TLS certificate needs no signal: the replica reads the new files by itself.";
+SIGTERM or SIGINT stops it when its running mints have finished, after 3 minutes at most; a second
+signal stops it immediately. SIGHUP is ignored: the replica notices a replaced TLS certificate or a
+rotated audit file by itself.";
 
 #[allow(missing_docs, reason = "clap would show it as help")]
 #[derive(clap::Args, Debug)]
@@ -72,7 +73,7 @@ pub async fn run_with(
     #[cfg(feature = "failpoints")]
     tracing::warn!("{}", evermint_failpoint::MARK);
 
-    let mut stop = Stop::new()?;
+    let mut stop = Stop::for_service()?;
     for warning in settings.former.warnings() {
         tracing::warn!("{warning}");
     }

@@ -294,12 +294,12 @@ def test_a_backup_restores_the_cluster_after_all_data_directories_are_deleted(ho
     hosts.evermint("provider update crm --credential refresh_token=new-login.0")
 
 
-def test_the_service_returns_after_a_sighup(hosts):
-    restarts = "systemctl show --value --property NRestarts evermint"
-    before = hosts.run("c", restarts)
+def test_the_service_keeps_running_after_a_sighup(hosts):
+    process = "systemctl show --value --property MainPID evermint"
+    before = hosts.run("c", process)
     hosts.run("c", "systemctl kill --signal HUP evermint")
-    wait_for("a restart", lambda: hosts.run("c", restarts) != before)
     hosts.settle()
+    assert hosts.run("c", process) == before
 
 
 def test_a_survivor_recovers_the_cluster(hosts):

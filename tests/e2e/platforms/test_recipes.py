@@ -122,7 +122,7 @@ def test_the_usual_values_reach_the_pod(shell):
     assert [container["name"] for container in spec["initContainers"]] == ["tools"]
     assert [container["name"] for container in spec["containers"]] == ["evermint", "upload", "shipper"]
     assert spec["containers"][0]["image"] == f"registry.example.com/evermint@{digest}"
-    assert (spec["priorityClassName"], spec["terminationGracePeriodSeconds"]) == ("critical", 60 + 45)
+    assert (spec["priorityClassName"], spec["terminationGracePeriodSeconds"]) == ("critical", 60 + 195)
     (spread,) = spec["topologySpreadConstraints"]
     assert spread["labelSelector"]["matchLabels"]["app.kubernetes.io/instance"] == "evermint"
     assert not {"data", "secrets"} & {mount["name"] for mount in spec["containers"][1]["volumeMounts"]}

@@ -16,7 +16,7 @@ use rand::seq::IndexedRandom as _;
 use crate::checks::violated;
 use crate::host::{note, now};
 use crate::issuer::{TOKEN_LIFETIME_MS, Trouble};
-use crate::limits::TENANTS;
+use crate::limits::{TENANTS, own_endpoint};
 use crate::scenarios::GROWN_AT_MS;
 use crate::users::{self, CONNECTOR, ReadEnd, Reads, User};
 use crate::workload;
@@ -35,7 +35,7 @@ const SERVICES: u128 = 4;
 impl World {
     /// The issuer replaces refresh tokens, but some of its responses end as a 504 or a closed
     /// connection. Each replica may lose its running mints, the failures that open a breaker, and one
-    /// grant for each probe.
+    /// grant for each probe. In every second run with keep-alives, each user has a host of their own.
     pub fn suffer_lost_responses(&mut self) {
         const USERS: usize = 240;
         let percent = *[50, 100].choose(&mut self.rng).unwrap();
@@ -53,7 +53,14 @@ impl World {
             self.let_users_read(0..USERS, FAULT_MS, &Reads::default());
             READERS_PAUSE_MS
         } else {
-            self.import_users(vec![User::overdue(TENANTS[0]); USERS]);
+            let endpoints = if (self.seed / 128).is_multiple_of(2) {
+                vec![TENANTS[0]; USERS]
+            } else {
+                Vec::from_iter((0..USERS).map(own_endpoint))
+            };
+            let troubles = endpoints.iter().map(|endpoint| (*endpoint, trouble));
+            self.deployment.issuers.lock().troubles.extend(troubles);
+            self.import_users(endpoints.into_iter().map(User::overdue).collect());
             self.run_until(now() + FAULT_MS);
             KEEP_ALIVES_PAUSE_MS
         };

@@ -1,25 +1,25 @@
 //! Puts the real limiter of the `minter` crate in front of one issuer: its queues, rate limit, circuit
 //! breakers and guards. The other issuers keep the simple breaker of [`IssuerClient`].
 
-use std::sync::{Arc, OnceLock};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use evermint_core::losses::{GrantSource, Losses};
 use evermint_core::mint::{
     Admission, DueMint, Failure, FailureClass, MintOrder, Minted, Outage, RevokeOrder,
 };
 use evermint_core::port::Minter;
 use evermint_core::priority::Priority;
-use evermint_core::strategy::ReplayPolicy;
 use evermint_core::time::UnixMs;
 use evermint_minter::{IssuerLimiter, IssuerLimiters, IssuerPermit};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::issuer::{IssuerClient, Issuers};
 use crate::mutant::Mutant;
-use crate::workload::GRACE_MS;
 
 const HOST: &str = "limited.example";
 
@@ -29,10 +29,17 @@ pub const TENANTS: [&str; 2] = [
     "https://limited.example/b/token",
 ];
 
+/// The token endpoint of a user who has a host of their own at the issuer.
+pub fn own_endpoint(user: usize) -> &'static str {
+    format!("https://shop-{user}.{HOST}/token").leak()
+}
+
 pub struct LimitedClient {
     client: IssuerClient,
     issuers: Arc<Issuers>,
-    limiter: OnceLock<Arc<IssuerLimiter>>,
+    limiters: OnceLock<IssuerLimiters>,
+    /// The newest report, for limiters that are created later.
+    losses: Mutex<(BTreeMap<GrantSource, Losses>, UnixMs, Instant)>,
     mutant: Option<Mutant>,
 }
 
@@ -41,18 +48,25 @@ impl LimitedClient {
         Self {
             client,
             issuers,
-            limiter: OnceLock::new(),
+            limiters: OnceLock::new(),
+            losses: Mutex::new((BTreeMap::new(), UnixMs(0), Instant::now())),
             mutant,
         }
     }
 
     fn limiter(&self, mint: DueMint<'_>) -> Option<Arc<IssuerLimiter>> {
-        if !TENANTS.contains(&mint.config.token_url.as_str()) {
+        let host = mint.config.token_url.split('/').nth(2)?;
+        if !host.ends_with(HOST) {
             return None;
         }
         let config = self.issuers.lock().limits.clone()?;
-        let create = || IssuerLimiters::new(&config).for_issuer(HOST);
-        Some(Arc::clone(self.limiter.get_or_init(create)))
+        let limiters = self.limiters.get_or_init(|| {
+            let limiters = IssuerLimiters::new(&config);
+            let (losses, time, at) = self.losses.lock().unwrap().clone();
+            limiters.note_losses(losses, time + at.elapsed());
+            limiters
+        });
+        Some(limiters.for_issuer(host))
     }
 
     /// The mint's place in the queue, which two mutants falsify.
@@ -88,15 +102,12 @@ impl Minter for LimitedClient {
 
         let mut requester = mint.requester.clone();
         requester.risks_grant &= self.mutant != Some(Mutant::GrantsAreNotGuarded);
-        let mut config = mint.config.clone();
-        if self.mutant == Some(Mutant::SuspectsProbe) {
-            // A retry that has to fit into a grace period never waits for other probes.
-            config.replay = ReplayPolicy::Grace(GRACE_MS);
-        }
+        // A retry that has to fit into a grace period never waits for other probes.
+        requester.is_decisive_retry |=
+            requester.is_suspect && self.mutant == Some(Mutant::SuspectsProbe);
         let (priority, needed_by) = self.urgency(mint);
         let admission = limiter.admit_due(DueMint {
             requester: &requester,
-            config: &config,
             priority,
             needed_by,
             ..mint
@@ -130,7 +141,7 @@ impl Minter for LimitedClient {
             return self.client.outage(mint);
         };
         let may_last = self.mutant != Some(Mutant::OutagesNeverLast);
-        let outage = limiter.outage(mint.requester.clone());
+        let outage = limiter.outage(mint);
         Box::pin(outage.map(move |outage| Outage {
             is_lasting: outage.is_lasting && may_last,
             ..outage
@@ -141,6 +152,13 @@ impl Minter for LimitedClient {
         match self.limiter(mint) {
             Some(limiter) => limiter.expedite(Some(mint.requester)),
             None => self.client.probe_now(mint),
+        }
+    }
+
+    fn note_losses(&self, losses: BTreeMap<GrantSource, Losses>, now: UnixMs) {
+        *self.losses.lock().unwrap() = (losses.clone(), now, Instant::now());
+        if let Some(limiters) = self.limiters.get() {
+            limiters.note_losses(losses, now);
         }
     }
 

@@ -277,13 +277,50 @@ impl World {
             // allows.
             let replica = &self.replicas[other.slot];
             let mono = replica.paused_at.mono;
-            if replica.paused && mono.since(other.deadline.started.mono) < other.deadline.budget {
+            let open_for = other.deadline.budget + other.deadline.late_wait;
+            if replica.paused && mono.since(other.deadline.started.mono) < open_for {
                 self.coverage
                     .note("requests held open by a stopped process");
+            } else if self.is_overdue(&other) {
+                self.coverage.note("requests that overtook a late response");
             } else {
                 let what = format!("{} overlaps with {ticket}", other.ticket);
                 return self.broken("G2", what);
             }
+        }
+    }
+
+    /// Whether the connection of a request is open only for a late response. The issuer has had its
+    /// time for the request, so G2 no longer counts it.
+    fn is_overdue(&self, request: &Request) -> bool {
+        let clocks = self.replicas[request.slot].hardware.read(self.now);
+        let deadline = request.deadline;
+        deadline.remaining_for_response(clocks).is_zero()
+            && !deadline.remaining_for_late_response(clocks).is_zero()
+    }
+
+    /// G5: without any other fault, one lost response costs no grant if its replica sees the failure
+    /// within half of the issuer's grace period, although no replay policy knows that period.
+    fn check_prompt_retry(&mut self, token: RefreshToken) {
+        let requests = self.issuer.requests.iter();
+        let uses = Vec::from_iter(requests.filter(|request| request.token == Some(token)));
+        let [lost, _retry] = uses[..] else {
+            return;
+        };
+        let grace = self.config.unknown_grace;
+        let seen_after = lost.failed_at.map(|at| at - lost.sent_at);
+        let is_seen_soon = grace > 0 && seen_after.is_some_and(|ms| ms <= grace / 2);
+        if !is_seen_soon || !self.config.schedule.is_empty() {
+            return;
+        }
+
+        let ticket = lost.ticket;
+        self.coverage.note("grants lost to one lost response");
+        if self.consensus.state().has(Feature::PromptRetries) {
+            self.broken(
+                "G5",
+                format!("the retry of {ticket} missed the grace period"),
+            );
         }
     }
 
@@ -301,10 +338,15 @@ impl World {
         let Some(token) = token else {
             return;
         };
+        self.check_prompt_retry(token);
         if !self.is_lost(token) {
             // The issuer handled the request too late: its client has closed the connection, or is
-            // stopped.
-            if !open || self.replicas[slot].paused {
+            // stopped, or has been overtaken.
+            let is_overtaken = self.is_overdue(&self.issuer.requests[request])
+                && self.issuer.requests[request + 1..]
+                    .iter()
+                    .any(|later| later.token == Some(token));
+            if !open || self.replicas[slot].paused || is_overtaken {
                 self.spoiled.insert(token.family);
                 return self.coverage.note("requests that were handled too late");
             }
@@ -622,8 +664,8 @@ fn successor(token: RefreshToken) -> RefreshToken {
 }
 
 /// Whether the single-use rules in docs/internals/mint-protocol.md let a retry at `at` stop
-/// waiting: somebody has asked for a token, or an access token that depends on the refresh is about
-/// to expire.
+/// waiting: its response is certainly lost, somebody has asked for a token, or an access token that
+/// depends on the refresh is about to expire.
 ///
 /// This restates the rule and does not call the product's, so that a fault there cannot hide
 /// itself.
@@ -646,5 +688,8 @@ fn is_new_token_needed(state: &State, credential: &Credential, doubt: &Doubt, at
         };
         expiry.since(at) <= margin
     };
-    doubt.is_wanted || tokens.is_empty() || tokens.iter().any(is_about_to_expire)
+    let margin = Duration::from_millis(state.settings().ticket_margin_ms);
+    let is_prompt =
+        state.has(Feature::PromptRetries) && doubt.is_lost() && at.since(doubt.since) >= margin;
+    is_prompt || doubt.is_wanted || tokens.is_empty() || tokens.iter().any(is_about_to_expire)
 }

@@ -54,6 +54,8 @@ pub struct Config {
     pub undelivered: u32,
     /// Maximum response time of the issuer, in milliseconds.
     pub slowest: u64,
+    /// How long the issuer accepts a spent single-use token, in milliseconds. No replay policy says so.
+    pub unknown_grace: u64,
 
     /// The faults with their times.
     pub schedule: Vec<(Time, Fault)>,
@@ -412,6 +414,7 @@ impl Config {
             hung: some(d, 150),
             undelivered: some(d, 150),
             slowest: d.pick(&[50, 500, ttl / 2, ttl * 2]),
+            unknown_grace: if seed % 7 == 6 { 30_000 } else { 0 },
             schedule: Vec::new(),
         };
         config.schedule = config.plan(&mut SeededRng::new(seed, 2));

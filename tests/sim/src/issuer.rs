@@ -101,6 +101,8 @@ pub(crate) struct Request {
     pub closed_at: Time,
     /// Whether the client received the response.
     pub received: bool,
+    /// When the client saw it fail.
+    pub failed_at: Option<Time>,
 }
 
 /// The issuer's response to a request.
@@ -135,13 +137,16 @@ pub(crate) struct Issuer {
     pub down_until: Time,
     /// Whether a grant stays valid when one of its spent tokens is refused.
     pub keeps_grants: bool,
+    /// The grace period of the chains whose policy has none.
+    unknown_grace: u64,
     next: u64,
 }
 
 impl Issuer {
-    pub(crate) fn new(keeps_grants: bool) -> Self {
+    pub(crate) fn new(keeps_grants: bool, unknown_grace: u64) -> Self {
         Self {
             keeps_grants,
+            unknown_grace,
             ..Self::default()
         }
     }
@@ -175,12 +180,11 @@ impl Issuer {
                     return Verdict::Refused { reuse: false };
                 }
                 let newest = token.serial == chain.current;
+                let is_within = |ms| token.serial + 1 == chain.current && now < chain.used_at + ms;
                 let in_grace = match chain.replay {
-                    ReplayPolicy::Strict => false,
+                    ReplayPolicy::Strict => is_within(self.unknown_grace),
                     ReplayPolicy::Safe => true,
-                    ReplayPolicy::Grace(ms) => {
-                        token.serial + 1 == chain.current && now < chain.used_at + ms
-                    }
+                    ReplayPolicy::Grace(ms) => is_within(ms),
                 };
                 if !newest && !in_grace {
                     chain.revoked = !self.keeps_grants;

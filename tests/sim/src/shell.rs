@@ -341,6 +341,7 @@ impl World {
             open: true,
             closed_at: 0,
             received: false,
+            failed_at: None,
         };
         self.note(|| format!("replica {slot} sends {:?} under {}", token, task.ticket));
         self.check_send(&request);
@@ -399,7 +400,11 @@ impl World {
                     if !self.issuer.requests[request].open || wrong(self, self.config.undelivered) {
                         self.coverage
                             .note("answers that were lost after a rotation");
+                        // In a run without other faults, the client sees its connection break.
+                        let is_noticed =
+                            self.config.schedule.is_empty() && self.issuer.requests[request].open;
                         self.issuer.close(request, self.now);
+                        self.issuer.requests[request].open = is_noticed;
                         Err(failure(FailureClass::Unclear))
                     } else {
                         Ok(self.mint_result(request, token, rotated))
@@ -499,7 +504,8 @@ impl World {
         let request = mint.request;
         let deadline = mint.task.deadline;
         let passed = deadline.remaining_for_response(clocks).is_zero();
-        if passed && !self.config.answer_first {
+        let is_closed = deadline.remaining_for_late_response(clocks).is_zero();
+        if is_closed && !self.config.answer_first {
             self.coverage.note("answers dropped at the deadline");
             return self.end_without_answer(slot, id);
         }
@@ -508,6 +514,7 @@ impl World {
         }
         if let Some(request) = request {
             self.issuer.requests[request].received = true;
+            self.issuer.requests[request].failed_at = result.is_err().then_some(self.now);
             let ticket = self.issuer.requests[request].ticket;
             if result.is_ok() && self.issuer.fate(ticket) == Some(&Fate::Issued) {
                 self.issuer.mark(ticket, Fate::Delivered(slot));
@@ -527,7 +534,7 @@ impl World {
         };
         let deadline = mint.task.deadline;
         let remaining = match mint.request {
-            Some(_) => deadline.remaining_for_response(clocks),
+            Some(_) => deadline.remaining_for_late_response(clocks),
             None => deadline.remaining(clocks),
         };
         if remaining.is_zero() {

@@ -269,7 +269,7 @@ impl World {
         let mut world = Self {
             replicas: Vec::new(),
             consensus: Consensus::default(),
-            issuer: Issuer::new(config.seed.is_multiple_of(2)),
+            issuer: Issuer::new(config.seed.is_multiple_of(2), config.unknown_grace),
             late_responses: LateResponses::default(),
             readers: Vec::new(),
             clients: vec![Client::default(), Client::default()],

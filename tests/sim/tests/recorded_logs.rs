@@ -31,6 +31,7 @@ fn recorded_runs_of_the_simulation_have_their_recorded_results() {
     }
 }
 
+#[cfg(test)]
 fn check(name: &str) {
     let tar = Command::new("tar").args(["-xzOf", ARCHIVE, name]).output();
     let (log, digests): (Vec<Entry>, Vec<u64>) = decode(&tar.unwrap().stdout).unwrap();

@@ -187,6 +187,21 @@ impl World {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_stop_waits_for_a_response_that_comes_after_its_ticket_has_expired() {
+    let w = World::new([Script::Mint {
+        after: Duration::from_secs(160),
+        lifetime: LIFETIME,
+    }]);
+    let id = w.grant(1);
+    let tree = w.tree().await;
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    assert_eq!(w.presented(), ["rt-0"]);
+
+    assert!(tree.shutdown(Duration::from_secs(180)).await);
+    assert_eq!(w.cluster.state().credentials[&id].generation, Generation(1));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_credential_is_minted_and_minted_again_before_its_end() {
     let w = World::new([mints()]);
     let id = w.grant(1);

@@ -163,9 +163,11 @@ pub(super) async fn import(args: ImportArgs, client: &ClientContext) -> Result<(
         };
         let answer = client.gateways.checked(request).await;
 
-        // Only the cluster knows how much the connector's settings add to each grant.
+        // Only the cluster knows its limits, and how much the connector's settings add to each grant.
         if let Ok(Err(errors)) = &answer
-            && errors.iter().any(|error| error.field == "grants")
+            && errors
+                .iter()
+                .any(|error| matches!(error.field.as_str(), "grants" | "request"))
             && grants.len() > 1
         {
             batches.push_front(grants.split_off(grants.len() / 2));

@@ -252,6 +252,7 @@ impl Ticket {
             ticket: self.id,
             replica: self.owner,
             at: self.granted_at,
+            is_interrupted: false,
         }
     }
 
@@ -335,6 +336,10 @@ pub struct LostMint {
     pub replica: ReplicaId,
     /// The time at which the ticket was granted.
     pub at: UnixMs,
+    /// Whether the replica has not seen the loss itself, because it crashed or is cut off. Such a
+    /// loss says nothing about the issuer.
+    #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
+    pub is_interrupted: bool,
 }
 
 /// The outcome of the newest ticket, to answer repeated commands.

@@ -13,6 +13,7 @@ use imbl::{OrdMap, OrdSet};
 use crate::credential::{Credential, Phase, Verdict};
 use crate::id::{CredentialId, ProviderId};
 use crate::keys::sealed_in_credential;
+use crate::losses::LossIndex;
 use crate::secret::DataKeyId;
 use crate::state::State;
 use crate::time::UnixMs;
@@ -26,6 +27,7 @@ pub(crate) struct CredentialIndex {
     /// The credentials of plain providers and of connectors.
     of_named_providers: OrdSet<CredentialId>,
     in_doubt: OrdSet<CredentialId>,
+    losses: LossIndex,
 
     // The other fields cover only connections.
     unhealthy: OrdSet<CredentialId>,
@@ -94,6 +96,7 @@ impl Entries {
 impl CredentialIndex {
     /// Follows the change of a credential from `old` to `new`; `None` means that it does not exist.
     pub(crate) fn update(&mut self, old: Option<&Credential>, new: Option<&Credential>) {
+        self.losses.update(old, new);
         let old = old.map(Entries::for_credential).unwrap_or_default();
         let new = new.map(Entries::for_credential).unwrap_or_default();
 
@@ -141,6 +144,11 @@ impl State {
     pub fn credentials_in_doubt(&self) -> impl Iterator<Item = &Arc<Credential>> {
         let ids = self.index.in_doubt.iter();
         ids.filter_map(|id| self.credentials.get(id))
+    }
+
+    /// The grants that were lost with a response, or may have been.
+    pub fn losses(&self) -> &LossIndex {
+        &self.index.losses
     }
 
     /// The connections whose last mint has not succeeded, or whose key an API refuses.

@@ -47,6 +47,42 @@ pub struct DueMint<'a> {
     pub is_attended: bool,
 }
 
+/// Why a mint that is due has not started.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
+pub enum Blocked {
+    /// The circuit breaker of its issuer or its workspace is open.
+    #[display("recent requests to its issuer have failed, so only probes are sent")]
+    IssuerFails,
+    /// The circuit breaker of its OAuth app is open.
+    #[display("recent requests of its OAuth app have failed, so only probes are sent")]
+    AppFails,
+    /// The issuer has responded to its OAuth app with status 429.
+    #[display("the issuer limits the rate of its OAuth app")]
+    Throttled,
+    /// Its connector or token endpoint has [lost grants](crate::losses).
+    #[display("its issuer has lost grants with their responses, so few are put at risk at a time")]
+    LosingGrants,
+    /// Retries have yet to show whether its connector or token endpoint loses grants.
+    #[display("several mints at its issuer are in doubt, and their retries come first")]
+    MintsInDoubt,
+    /// Its OAuth app uses all simultaneous requests that one app may have.
+    #[display(
+        "its OAuth app has its full share of the simultaneous requests (issuers.concurrency)"
+    )]
+    AppShare,
+    /// Keep-alives and retries use all simultaneous requests that they may have.
+    #[display(
+        "keep-alives and retries have their full share of the simultaneous requests (issuers.concurrency)"
+    )]
+    BackgroundShare,
+    /// The maximum number of simultaneous requests is running.
+    #[display("its issuer has the maximum number of simultaneous requests (issuers.concurrency)")]
+    Slots,
+    /// The configured rate limit is reached.
+    #[display("its issuer has reached the rate limit (issuers.requests_per_minute)")]
+    Rate,
+}
+
 /// Why a replica holds back its requests to an issuer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Outage {
@@ -98,6 +134,10 @@ pub trait MintDeadline: Send + Sync {
     /// [`remaining`](Self::remaining), it does not end when a wall clock is set.
     fn remaining_for_response(&self) -> Duration {
         self.remaining()
+    }
+    /// Remaining time in which a response can still save the grant, although its mint is overdue.
+    fn remaining_for_late_response(&self) -> Duration {
+        self.remaining_for_response()
     }
     /// Confirms that the ticket is still the current one. Called directly before the request is
     /// written.
@@ -310,6 +350,9 @@ pub enum FailureKind {
     NoLogin,
     /// APIs keep rejecting a token that no mint can replace.
     RefusedByApi,
+    /// Of a failure: the replica that sent a refresh token has seen its response get lost. Of a
+    /// status: the issuer refuses the token, which an earlier request may have spent.
+    LostResponse,
 }
 
 impl FailureKind {

@@ -48,6 +48,14 @@ impl Refresh {
         self.config.strategy.consumes_material() && self.config.replay != ReplayPolicy::Safe
     }
 
+    /// Whether its single-use token was sent in a request that brought neither a token nor a
+    /// refusal. That includes status 503, which a gateway can send after the issuer has done its work.
+    pub fn may_have_spent_token(&self) -> bool {
+        let cause = self.backoff().map(|backoff| backoff.cause);
+        self.has_single_use_token()
+            && (self.lost.is_some() || cause == Some(BackoffCause::Unavailable))
+    }
+
     /// Whether the material can be sent again, for as long as it takes, after a failure of this
     /// class.
     pub(crate) fn is_safe_to_retry(&self, class: FailureClass) -> bool {

@@ -7,8 +7,9 @@
 //! - `Safe`: the old token stays valid, so the retry need not wait.
 //! - `Grace`: the issuer accepts the old token for a short *grace period*, so the retry has to fit
 //!   into a `GraceWindow`.
-//! - `Strict`, or after that window: the retry is a *last resort*. It is postponed, because the
-//!   replica that ran the mint may still deliver the response from its journal.
+//! - `Strict`, or after that window: the retry is a *last resort*. It is postponed while the replica
+//!   that ran the mint may still deliver the response. Otherwise it is sent within seconds, because
+//!   many issuers have a grace period that no profile knows.
 
 use std::time::Duration;
 
@@ -167,6 +168,26 @@ pub fn ticket_limits(state: &State, credential: &Credential, refresh: &Refresh) 
     }
 }
 
+/// How long after its budget the next mint of `refresh` keeps reading a response that may have the
+/// only valid refresh token. It ends a margin before another replica could send the retry.
+///
+/// It is zero if a retry is safe by then, and for a trial or a login, which leave no grant to save.
+pub fn late_response_wait(state: &State, credential: &Credential, refresh: &Refresh) -> Duration {
+    let is_trial = credential.trial().map(|t| t.refresh.epoch) == Some(refresh.epoch);
+    let first_sent_at = refresh.lost.as_ref().map_or(state.meta.clock, |l| l.at);
+    let budget = Duration::from_millis(ticket_limits(state, credential, refresh).budget_ms);
+    let is_grace_left = grace_ms(state, refresh)
+        .is_some_and(|ms| state.meta.clock + budget < first_sent_at + Duration::from_millis(ms));
+
+    let can_save_grant =
+        refresh.has_single_use_token() && !is_grace_left && !is_trial && !refresh.is_logging_in();
+    if can_save_grant && state.has(Feature::PromptRetries) {
+        Duration::from_millis(state.settings().doubt_wait_ms)
+    } else {
+        Duration::ZERO
+    }
+}
+
 /// The time until which the material of a mint in doubt must not be tried again, calculated at
 /// `at`.
 pub(crate) fn until(
@@ -179,7 +200,7 @@ pub(crate) fn until(
     if is_retry_safe(state, refresh, doubt, at) {
         doubt.since
     } else {
-        last_resort(state, credential, doubt)
+        last_resort(state, credential, refresh, doubt)
     }
 }
 
@@ -213,9 +234,14 @@ fn is_retry_safe(state: &State, refresh: &Refresh, doubt: &Doubt, at: UnixMs) ->
 /// When the old refresh token is sent again, although the issuer may revoke the grant for it.
 ///
 /// This is as late as the current access tokens allow, but not before the ticket's replica has had
-/// time to deliver the response from its journal. If that response is certainly lost and somebody
-/// is waiting for a token, or if an operator has asked for the retry, it is not postponed.
-pub fn last_resort(state: &State, credential: &Credential, doubt: &Doubt) -> UnixMs {
+/// time to deliver the response from its journal. It is not postponed if that response is certainly
+/// lost, or if an operator has asked for the retry.
+pub fn last_resort(
+    state: &State,
+    credential: &Credential,
+    refresh: &Refresh,
+    doubt: &Doubt,
+) -> UnixMs {
     let earliest = match doubt.response {
         ResponseStatus::Lost { not_before } => not_before.max(doubt.since),
         ResponseStatus::Unknown | ResponseStatus::Awaited => {
@@ -234,7 +260,33 @@ pub fn last_resort(state: &State, credential: &Credential, doubt: &Doubt) -> Uni
         .chain(served(credential))
         .map(|token| postponement_end(state, token, Some(doubt)))
         .min();
-    first_needed_at.map_or(earliest, |needed_at| needed_at.max(earliest))
+    let Some(needed_at) = first_needed_at else {
+        return earliest;
+    };
+    let prompt_at = prompt_retry_at(state, refresh, doubt).unwrap_or(needed_at);
+    prompt_at.min(needed_at).max(earliest)
+}
+
+/// When the issuer has finished a request whose response is certainly lost. The pause grows if the
+/// retries get lost too.
+///
+/// `None` if the failure asks for a wait as long as that for a journal. The response is then stored
+/// for an operator to read, or the issuer has asked for it.
+fn prompt_retry_at(state: &State, refresh: &Refresh, doubt: &Doubt) -> Option<UnixMs> {
+    let settings = state.settings();
+    let ResponseStatus::Lost { not_before } = doubt.response else {
+        return None;
+    };
+    let long_wait_end = doubt.since + Duration::from_millis(settings.doubt_wait_ms);
+    if not_before >= long_wait_end || !state.has(Feature::PromptRetries) {
+        return None;
+    }
+
+    let failing_for = doubt.ticket.granted_at.since(refresh.lost.as_ref()?.at);
+    let pause = failing_for
+        .min(Duration::from_millis(settings.backoff_cap_ms))
+        .max(Duration::from_millis(settings.ticket_margin_ms));
+    Some(doubt.since + pause)
 }
 
 /// The latest time for a last resort that has to replace `token`.

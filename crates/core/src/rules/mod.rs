@@ -15,6 +15,7 @@ pub mod failover;
 pub mod forwarding;
 pub mod invariant;
 pub mod lineage;
+pub mod losses;
 pub mod material_expiry;
 pub mod placement;
 pub mod priority;

@@ -21,13 +21,17 @@ pub const READER_WAIT: Duration = Duration::from_secs(10);
 /// How long a reader counts as waiting after its request or its last announcement.
 pub const READER_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// The retries of a lost mint that fit into a grace period of half a minute.
+const TIMED_RETRIES: u32 = 4;
+
 /// Over HTTP, a token is not served in its last second.
 const UNSERVED_END: Duration = Duration::from_secs(1);
 
 /// The classes of mints, the most urgent first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Priority {
-    /// A reader without a token or a login is waiting now, or the issuer's grace period is running.
+    /// A reader without a token or a login is waiting now, or a lost mint may still be in the
+    /// issuer's grace period.
     Awaited,
     /// The token has to be replaced before it expires, or somebody has asked for a new one.
     Scheduled,
@@ -68,11 +72,19 @@ impl Credential {
         let Some((refresh, due_at, reason)) = self.next_mint() else {
             return Priority::Scheduled.into();
         };
-        if refresh.is_logging_in() || self.is_retried_in_grace_period(refresh) {
+        if refresh.is_logging_in() || self.has_timed_retry() {
             return Priority::Awaited.into();
         }
+
+        // The retry that shows whether a server error has cost the grant must not wait behind the
+        // keep-alives that would cost more.
+        let unawaited = if self.has_decisive_retry() {
+            Priority::Scheduled
+        } else {
+            Priority::Background
+        };
         if self.is_keep_alive() && state.has(Feature::FairQueues) {
-            return Priority::Background.into();
+            return unawaited.into();
         }
 
         let lacks_token_from = self.lacks_token_from();
@@ -97,15 +109,33 @@ impl Credential {
 
         // Gateways of earlier releases announce no readers, so their silence proves nothing.
         if self.serves_only_readers(state, reason) && state.has(Feature::AnnouncedReaders) {
-            Priority::Background.into()
+            unawaited.into()
         } else {
             Priority::Scheduled.into()
         }
     }
 
     /// Whether the next mint repeats a lost one, and saves the grant only if it is sent in time.
-    fn is_retried_in_grace_period(&self, refresh: &Refresh) -> bool {
-        self.has_lost_mint() && matches!(refresh.config.replay, ReplayPolicy::Grace(_))
+    /// Without a known grace period, that applies to the first retries.
+    fn has_timed_retry(&self) -> bool {
+        let Some(refresh) = self.refresh.as_ref().filter(|_| self.has_lost_mint()) else {
+            return false;
+        };
+        match refresh.config.replay {
+            ReplayPolicy::Grace(_) => true,
+            ReplayPolicy::Safe => false,
+            ReplayPolicy::Strict => {
+                self.awaits_first_retry()
+                    || (refresh.lost.is_some() && refresh.failures() <= TIMED_RETRIES)
+            }
+        }
+    }
+
+    /// Whether the next mint is one of the first retries with a single-use token that may be spent.
+    pub fn has_decisive_retry(&self) -> bool {
+        let is_first =
+            |refresh: &Refresh| refresh.may_have_spent_token() && refresh.failures() == 1;
+        self.has_timed_retry() || self.refresh.as_ref().is_some_and(is_first)
     }
 
     /// Whether a mint since the last success is in doubt, or was given up as lost.

@@ -9,6 +9,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 use crate::backoff::BackoffCause;
 use crate::credential::{Credential, RefreshConfig};
 use crate::id::Workspace;
+use crate::losses::GrantSource;
 use crate::strategy::ReplayPolicy;
 
 /// The credential behind a request to an issuer.
@@ -16,8 +17,8 @@ use crate::strategy::ReplayPolicy;
 pub struct Requester {
     /// The credential's workspace. Workspaces also take turns in an issuer's queue.
     pub workspace: Workspace,
-    /// A hash of the token endpoint.
-    pub endpoint: u64,
+    /// The grants whose losses count together with that of its own.
+    pub source: GrantSource,
     /// A hash of the token endpoint and the OAuth client.
     pub app: u64,
     /// Whether its last mint failed in a way that its own material may have caused. Such
@@ -28,6 +29,9 @@ pub struct Requester {
     /// Whether its last request may have reached the issuer, and has brought neither a token nor a
     /// refusal.
     pub may_have_spent_grant: bool,
+    /// Whether it is one of the first retries after such a request. It may save the grant, or prove
+    /// its loss.
+    pub is_decisive_retry: bool,
 }
 
 impl Requester {
@@ -42,12 +46,13 @@ impl Requester {
 
         Self {
             workspace: credential.workspace.clone(),
-            endpoint,
+            source: GrantSource::for_credential(credential),
             app: xxh3_64_with_seed(client.as_bytes(), endpoint),
             is_suspect,
             risks_grant: config.strategy.consumes_material() && config.replay != ReplayPolicy::Safe,
             may_have_spent_grant: credential.has_lost_mint()
                 || cause == Some(BackoffCause::Unavailable),
+            is_decisive_retry: credential.has_decisive_retry(),
         }
     }
 }

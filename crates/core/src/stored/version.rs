@@ -10,9 +10,9 @@
 ///
 /// The feature `next-version` of this crate pretends to be the next version, for tests of upgrades.
 pub const FEATURE_LEVEL: u32 = if cfg!(feature = "next-version") {
-    13
+    14
 } else {
-    12
+    13
 };
 
 /// From this level on, replicas store audit records and answers in groups.
@@ -48,12 +48,17 @@ pub const LEVEL_11: u32 = 11;
 /// The level of release 0.1.11.
 pub const LEVEL_12: u32 = 12;
 
+/// The level of release 0.2.0.
+pub const LEVEL_13: u32 = 13;
+
 /// A command, stored field or rule that replicas of an earlier release do not know.
 ///
 /// Code checks for a feature with [`State::has`](crate::state::State::has) instead of comparing
 /// levels.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Feature {
+    /// A sandbox keeps the account of its user's connection when the user connects another.
+    KeptAccounts,
     /// The allowed hosts of a sandbox.
     AllowedHosts,
     /// A route's own URL and headers, and base URLs with a query or plain HTTP.
@@ -204,6 +209,12 @@ pub enum Feature {
     RareConnectionRetries,
     /// A credential can leave its owner during the pause between two rounds of failover.
     EarlyRounds,
+    /// A response is read after its ticket has expired, and one that is certainly lost is retried
+    /// within seconds.
+    PromptRetries,
+    /// A lost mint records whether its replica kept running, and the status of a refused grant says
+    /// if a lost response is the likely cause.
+    CountedLosses,
 }
 
 impl Feature {
@@ -274,6 +285,7 @@ impl Feature {
             | Self::PackedRecords
             | Self::AnnouncedReaders => LEVEL_11,
             Self::People | Self::RareConnectionRetries | Self::EarlyRounds => LEVEL_12,
+            Self::PromptRetries | Self::CountedLosses | Self::KeptAccounts => LEVEL_13,
         }
     }
 }

@@ -52,16 +52,16 @@ pub(crate) fn within_deadline<F: Future>(
     })
 }
 
-/// The time limit for the response to a request that was sent.
-pub(crate) struct ResponseDeadline<'a>(pub(crate) &'a dyn MintDeadline);
+/// A time limit for the response to a request that was sent. The function returns what is left.
+pub(crate) struct ResponseDeadline<F>(pub(crate) F);
 
-impl MintDeadline for ResponseDeadline<'_> {
+impl<F: Fn() -> Duration + Send + Sync> MintDeadline for ResponseDeadline<F> {
     fn passed(&self) -> bool {
         self.remaining().is_zero()
     }
 
     fn remaining(&self) -> Duration {
-        self.0.remaining_for_response()
+        self.0()
     }
 }
 

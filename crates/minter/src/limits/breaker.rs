@@ -42,15 +42,6 @@ enum BreakerState {
     },
 }
 
-/// The role of an admitted request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum AdmittedAs {
-    /// A normal request.
-    Normal,
-    /// The request that tests whether the issuer has recovered.
-    Probe,
-}
-
 impl Breaker {
     pub(crate) fn new(rules: BreakerRules) -> Self {
         Self {
@@ -59,35 +50,27 @@ impl Breaker {
         }
     }
 
-    /// Checks whether a request would be admitted.
-    ///
-    /// # Errors
-    /// The time to wait before the next check.
-    pub(crate) fn peek(&self, now: Instant) -> Result<(), Duration> {
+    /// How long a request has to wait, if it accepts no longer pause than `pause_max`.
+    pub(crate) fn wait(&self, pause_max: Duration, now: Instant) -> Duration {
         match self.state {
-            BreakerState::Closed { .. } => Ok(()),
-            BreakerState::Open { until, .. } if until <= now => Ok(()),
-            BreakerState::Open { until, .. } => Err(until - now),
-            BreakerState::Probing { .. } => Err(PROBE_HINT),
+            BreakerState::Closed { .. } => Duration::ZERO,
+            BreakerState::Open { since, until, .. } => {
+                (until - since).min(pause_max).saturating_sub(now - since)
+            }
+            BreakerState::Probing { .. } => PROBE_HINT,
         }
     }
 
-    /// Admits a request.
-    ///
-    /// # Errors
-    /// The time to wait before the next attempt.
-    pub(crate) fn enter(&mut self, now: Instant) -> Result<AdmittedAs, Duration> {
-        self.peek(now)?;
-        match self.state {
-            BreakerState::Closed { .. } => Ok(AdmittedAs::Normal),
-            BreakerState::Open { backoff, .. } | BreakerState::Probing { backoff, .. } => {
-                self.state = BreakerState::Probing {
-                    since: now,
-                    backoff,
-                };
-                Ok(AdmittedAs::Probe)
-            }
+    /// Counts a request that starts. Returns whether it is the *probe*, the one request that tests
+    /// whether the issuer has recovered.
+    pub(crate) fn enter(&mut self, now: Instant) -> bool {
+        if let BreakerState::Open { backoff, .. } = self.state {
+            self.state = BreakerState::Probing {
+                since: now,
+                backoff,
+            };
         }
+        self.is_open()
     }
 
     /// Allows the next probe now. If that early probe fails, the backoff starts again without
@@ -102,13 +85,6 @@ impl Breaker {
         }
     }
 
-    /// Ends the current pause at most `pause_max` after the failure that began it.
-    pub(crate) fn limit_pause(&mut self, pause_max: Duration) {
-        if let BreakerState::Open { since, until, .. } = &mut self.state {
-            *until = (*until).min(*since + pause_max);
-        }
-    }
-
     /// Whether requests are blocked or tested.
     pub(crate) fn is_open(&self) -> bool {
         !matches!(self.state, BreakerState::Closed { .. })
@@ -120,11 +96,12 @@ impl Breaker {
     }
 
     /// Whether no result of a probe is imminent: the breaker pauses, or its probe hangs.
-    pub(crate) fn is_stalled(&self, now: Instant) -> bool {
+    pub(crate) fn is_stalled(&self, pause_max: Duration, now: Instant) -> bool {
         match self.state {
-            BreakerState::Closed { .. } => false,
-            BreakerState::Open { until, .. } => now < until,
             BreakerState::Probing { since, .. } => now - since > PROBE_HINT,
+            BreakerState::Closed { .. } | BreakerState::Open { .. } => {
+                !self.wait(pause_max, now).is_zero()
+            }
         }
     }
 
@@ -175,10 +152,18 @@ mod tests {
         backoff_max: Duration::from_secs(5),
     };
 
+    /// Whether the request is the probe, or else how long it has to wait.
+    fn enter(breaker: &mut Breaker, now: Instant) -> Result<bool, Duration> {
+        match breaker.wait(Duration::MAX, now) {
+            Duration::ZERO => Ok(breaker.enter(now)),
+            wait => Err(wait),
+        }
+    }
+
     fn opened(now: Instant) -> Breaker {
         let mut breaker = Breaker::new(RULES);
         for _ in 0..3 {
-            assert_eq!(breaker.enter(now), Ok(AdmittedAs::Normal));
+            assert_eq!(enter(&mut breaker, now), Ok(false));
             breaker.failed(now);
         }
         breaker
@@ -194,21 +179,20 @@ mod tests {
         let mut breaker = opened(now);
 
         breaker.expedite(now);
-        assert_eq!(breaker.enter(now), Ok(AdmittedAs::Probe));
+        assert_eq!(enter(&mut breaker, now), Ok(true));
 
         breaker.failed(now);
-        assert_eq!(breaker.enter(now), Err(secs(2)));
+        assert_eq!(enter(&mut breaker, now), Err(secs(2)));
     }
 
     #[tokio::test(start_paused = true)]
     async fn one_probe_goes_out_after_the_backoff() {
         let now = Instant::now();
         let mut breaker = opened(now);
-        assert_eq!(breaker.enter(now + secs(1)), Err(secs(1)));
+        assert_eq!(enter(&mut breaker, now + secs(1)), Err(secs(1)));
         let later = now + secs(2);
-        assert_eq!(breaker.peek(later), Ok(()));
-        assert_eq!(breaker.enter(later), Ok(AdmittedAs::Probe));
-        assert_eq!(breaker.enter(later), Err(PROBE_HINT));
+        assert_eq!(enter(&mut breaker, later), Ok(true));
+        assert_eq!(enter(&mut breaker, later), Err(PROBE_HINT));
     }
 
     #[tokio::test(start_paused = true)]
@@ -216,9 +200,9 @@ mod tests {
         let mut now = Instant::now();
         let mut breaker = opened(now);
         for backoff in [2, 4, 5, 5] {
-            assert_eq!(breaker.enter(now), Err(secs(backoff)));
+            assert_eq!(enter(&mut breaker, now), Err(secs(backoff)));
             now += secs(backoff);
-            assert_eq!(breaker.enter(now), Ok(AdmittedAs::Probe));
+            assert_eq!(enter(&mut breaker, now), Ok(true));
             breaker.failed(now);
         }
     }
@@ -228,10 +212,10 @@ mod tests {
         let now = Instant::now();
         let mut breaker = opened(now);
         let now = now + secs(2);
-        assert_eq!(breaker.enter(now), Ok(AdmittedAs::Probe));
-        assert_eq!(breaker.enter(now), Err(PROBE_HINT));
+        assert_eq!(enter(&mut breaker, now), Ok(true));
+        assert_eq!(enter(&mut breaker, now), Err(PROBE_HINT));
         breaker.abandon_probe(now);
-        assert_eq!(breaker.enter(now), Ok(AdmittedAs::Probe));
+        assert_eq!(enter(&mut breaker, now), Ok(true));
     }
 
     #[tokio::test(start_paused = true)]
@@ -239,6 +223,6 @@ mod tests {
         let now = Instant::now();
         let mut breaker = opened(now);
         breaker.failed(now + secs(1));
-        assert_eq!(breaker.enter(now + secs(2)), Ok(AdmittedAs::Probe));
+        assert_eq!(enter(&mut breaker, now + secs(2)), Ok(true));
     }
 }

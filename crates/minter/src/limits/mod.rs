@@ -1,10 +1,13 @@
-//! Limits of the requests to each issuer.
+//! Limits of the requests to each issuer. [`admissions`] decides which one is next, and
+//! [`issuer_limiter`] lets tasks wait for that.
 
-mod app_shares;
-pub(crate) mod breaker;
-mod grant_guards;
+mod admissions;
+mod breaker;
+mod grant_guard;
+mod issuer;
 pub(crate) mod issuer_limiter;
-pub(crate) mod queue;
+mod queue;
 mod rate;
 mod reader_places;
-pub(crate) mod scoped_breakers;
+mod request;
+mod scoped_breakers;

@@ -1,14 +1,22 @@
-//! The limit of an issuer's requests per minute.
+//! The rate of requests: the configured limit of an issuer, and the one that it announces to an
+//! OAuth app with status 429.
 
 use std::time::Duration;
 
-use evermint_core::time::millis;
 use tokio::time::Instant;
 
 /// At their rate limits, all issuers admit mints at the same moments, with this interval. Mints
 /// that start together share messages and syncs. A longer interval saves more CPU time, but its
 /// larger groups delay reads.
 const GROUP_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The limits of the time between two requests of an app that has got status 429. At the lower one,
+/// the pace ends. If the upper one is still too fast, the app's circuit breaker opens.
+const PACE_MIN: Duration = Duration::from_millis(10);
+const PACE_MAX: Duration = Duration::from_secs(2);
+
+/// A pace ends after this long without status 429.
+const PACE_MEMORY: Duration = Duration::from_secs(60);
 
 /// A rate limiter with the generic cell rate algorithm (GCRA).
 #[derive(Clone, Copy, Debug)]
@@ -23,13 +31,13 @@ pub(super) struct RateLimit {
 }
 
 impl RateLimit {
-    pub(super) fn new(per_minute: u32) -> Self {
+    pub(super) fn new(per_minute: u32, now: Instant) -> Self {
         let interval = Duration::from_secs(60) / per_minute.max(1);
         Self {
             interval,
             burst: Duration::from_secs(1).saturating_sub(interval),
             next: None,
-            first_group: Instant::now(),
+            first_group: now,
         }
     }
 
@@ -41,26 +49,56 @@ impl RateLimit {
     pub(super) fn next_group(&self, now: Instant) -> Option<Instant> {
         let next = self.next.filter(|next| *next > now + self.burst)?;
         let allowed_after = next - self.burst - self.first_group;
-        let groups = millis(allowed_after).div_ceil(millis(GROUP_INTERVAL));
-        let start = Duration::from_millis(groups * millis(GROUP_INTERVAL));
+        let groups = allowed_after.as_nanos().div_ceil(GROUP_INTERVAL.as_nanos());
+        let start = Duration::from_millis((groups * GROUP_INTERVAL.as_millis()) as u64);
         Some(next.min(self.first_group + start))
     }
 
-    /// Reserves the next request that the rate allows, and returns the time to wait for it.
-    ///
-    /// # Errors
-    /// The time to wait, if it is longer than `max_wait`. Then nothing is reserved.
-    pub(super) fn reserve(
-        &mut self,
-        now: Instant,
-        max_wait: Duration,
-    ) -> Result<Duration, Duration> {
-        let arrival = self.next.map_or(now, |next| next.max(now));
-        let wait = (arrival - now).saturating_sub(self.burst);
-        if wait > max_wait {
-            return Err(wait);
+    /// Counts a request that starts.
+    pub(super) fn take(&mut self, now: Instant) {
+        self.next = Some(self.next.map_or(now, |next| next.max(now)) + self.interval);
+    }
+}
+
+/// Spaces the requests of an app out until about one in four gets status 429. They then wait in the
+/// order of their urgency, as at a configured limit, and not in the backoff of each credential.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Pace {
+    pub(super) interval: Duration,
+    started_at: Instant,
+    slowed_at: Instant,
+}
+
+impl Pace {
+    pub(super) fn new(now: Instant) -> Self {
+        Self {
+            interval: 5 * PACE_MIN,
+            started_at: now,
+            slowed_at: now,
         }
-        self.next = Some(arrival + self.interval);
-        Ok(wait)
+    }
+
+    pub(super) fn wait(&self, now: Instant) -> Duration {
+        (self.started_at + self.interval).duration_since(now)
+    }
+
+    pub(super) fn take(&mut self, now: Instant) {
+        self.started_at = now;
+    }
+
+    /// Counts a 429. A request that began before the last one does not judge the current pace.
+    pub(super) fn slow_down(&mut self, began_at: Instant, now: Instant) {
+        if began_at >= self.slowed_at {
+            self.interval = (self.interval * 3 / 2).min(PACE_MAX);
+            self.slowed_at = now;
+        }
+    }
+
+    pub(super) fn speed_up(&mut self) {
+        self.interval = self.interval * 9 / 10;
+    }
+
+    pub(super) fn has_ended(&self, now: Instant) -> bool {
+        self.interval < PACE_MIN || now - self.slowed_at > PACE_MEMORY
     }
 }

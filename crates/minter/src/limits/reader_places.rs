@@ -18,10 +18,8 @@ const OVERLOADED_WAIT: Duration = Duration::from_secs(3);
 const COUNTED_WAIT: Duration = Duration::from_secs(5);
 
 /// The readers who wait for the mints of one issuer.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct ReaderPlaces {
-    /// The time between two mints at the rate limit.
-    interval: Duration,
     lines: Mutex<HashMap<Workspace, Line>>,
 }
 
@@ -42,15 +40,13 @@ pub(crate) struct ReaderPlace {
 }
 
 impl ReaderPlaces {
-    pub(crate) fn new(interval: Duration) -> Self {
-        Self {
-            interval,
-            lines: Mutex::default(),
-        }
-    }
-
-    /// `None` if the mint would come too late for its reader.
-    pub(crate) fn take(self: &Arc<Self>, workspace: &Workspace) -> Option<ReaderPlace> {
+    /// `None` if the mint would come too late for its reader. `interval` is the time between two
+    /// mints at the rate limit.
+    pub(crate) fn take(
+        self: &Arc<Self>,
+        workspace: &Workspace,
+        interval: Duration,
+    ) -> Option<ReaderPlace> {
         let mut lines = self.lines();
         let line = lines.entry(workspace.clone()).or_default();
 
@@ -63,7 +59,7 @@ impl ReaderPlaces {
             READER_WAIT
         };
 
-        let room = wait_max.div_duration_f64(self.interval).max(1.0) as usize;
+        let room = wait_max.div_duration_f64(interval).max(1.0) as usize;
         if let Some((at, _)) = line.waiting.iter().nth_back(room - 1)
             && at.elapsed() < COUNTED_WAIT
         {

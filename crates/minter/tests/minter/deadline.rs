@@ -133,6 +133,37 @@ async fn the_response_is_awaited_after_a_clock_step() {
     assert_eq!(minted.unwrap().token.expose(), b"at-1");
 }
 
+/// A deadline after which the response can still save the grant.
+#[derive(Default)]
+struct ReadsLate(EndsWhenTold);
+
+impl MintDeadline for ReadsLate {
+    fn passed(&self) -> bool {
+        self.0.passed()
+    }
+    fn remaining(&self) -> Duration {
+        self.0.remaining()
+    }
+    fn remaining_for_late_response(&self) -> Duration {
+        Duration::from_secs(60)
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_response_long_after_the_deadline_is_taken_while_it_can_save_the_grant() {
+    let deadline = Arc::new(ReadsLate::default());
+    let ending = Arc::clone(&deadline);
+    let issuer = Issuer::start(Reply::Echo(Arc::new(move |_| {
+        ending.0.end();
+        std::thread::sleep(Duration::from_millis(1_500));
+        json(200, TOKEN)
+    })))
+    .await;
+
+    let minted = refresh(&minter(|_| ()), &issuer.url, deadline).await;
+    assert_eq!(minted.unwrap().token.expose(), b"at-1");
+}
+
 #[tokio::test]
 async fn a_ticket_that_the_leader_does_not_confirm_sends_no_secret() {
     let issuer = Issuer::start(Reply::Raw(json(200, TOKEN))).await;
@@ -331,11 +362,12 @@ async fn refusals_between_lost_responses_do_not_keep_the_breaker_closed() {
     ];
     let deadline = Arc::new(SingleUse(Requester {
         workspace: Workspace::default_workspace(),
-        endpoint: 0,
+        source: Default::default(),
         app: 0,
         is_suspect: false,
         risks_grant: true,
         may_have_spent_grant: false,
+        is_decisive_retry: false,
     }));
 
     for loss in &losses {

@@ -49,6 +49,8 @@ pub struct Facts {
     pub owned: Option<ShardEpoch>,
     /// Time limit of one mint.
     pub budget: Duration,
+    /// How long after that limit its response is still read.
+    pub late_wait: Duration,
     /// The recovery grace period that must pass before a ticket is requested.
     pub recovery_grace: Duration,
     /// Set after a lost mint at an issuer with a grace period.
@@ -90,6 +92,7 @@ impl Facts {
 
         let settings = state.settings();
         let mut budget = settings.mint_budget();
+        let mut late_wait = Duration::ZERO;
         let mut recovery_grace = Duration::ZERO;
         let mut grace = None;
         if let Some(credential) = credential.as_deref()
@@ -97,10 +100,11 @@ impl Facts {
         {
             let limits = doubt::ticket_limits(state, credential, refresh);
             budget = Duration::from_millis(limits.budget_ms);
+            late_wait = doubt::late_response_wait(state, credential, refresh);
 
             let mut last_resort = UnixMs(0);
             if let Phase::InDoubt(doubt) = &credential.phase {
-                last_resort = doubt::last_resort(state, credential, doubt);
+                last_resort = doubt::last_resort(state, credential, refresh, doubt);
 
                 // Waiting for a returning replica helps only if its journal may have the response.
                 if doubt.waits() && !doubt.is_lost() {
@@ -124,6 +128,7 @@ impl Facts {
             credential,
             owned,
             budget,
+            late_wait,
             recovery_grace,
             grace,
             revoked: awaited(state, id).collect(),

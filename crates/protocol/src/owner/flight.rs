@@ -81,6 +81,7 @@ impl Flight {
                 started: now.clocks,
                 budget: facts.budget,
                 send_within,
+                late_wait: facts.late_wait,
             },
         })
     }

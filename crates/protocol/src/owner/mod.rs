@@ -16,6 +16,8 @@
 //! - A ticket under which nothing was sent is abandoned, so nobody has to wait for its expiry.
 //! - A disk that hangs causes no doubt: after [`JOURNAL_WAIT`], the ticket is abandoned, or the
 //!   response is proposed.
+//! - A mint that can lose a grant keeps reading after its ticket has expired, until shortly before
+//!   the earliest retry. Its response then ends the doubt.
 //! - A retry in an issuer's grace period is sent before the end of that period, or not at all.
 //! - After losing the shard, the replica finishes the running mint and starts no new one.
 //! - The owner of a refresh token also mints for the [derived credentials](evermint_core::derived)

@@ -1,16 +1,17 @@
 //! Tells the owners of credentials that readers are waiting on this replica, outside of the log,
-//! and tells all replicas which readers an owner turns away.
+//! and tells all replicas which readers an owner turns away. Also asks an owner why a mint waits.
 //!
 //! These messages only set the [priority](evermint_core::priority) of a mint or shorten a wait, and
 //! a reader causes new ones. So they are not retried, and are dropped when there are too many.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use evermint_core::encoding::encode;
 use evermint_core::failover::owner_of;
 use evermint_core::id::{CredentialId, ReplicaId};
+use evermint_core::port::WaitExplainer;
 use evermint_proto::replica::v1 as wire;
 use futures::future::join_all;
 use futures::stream::{self, BoxStream, StreamExt as _};
@@ -38,6 +39,14 @@ const RECEIVED_MAX: usize = 64;
 pub(crate) struct Announcements {
     pub(crate) waiting: Channel<Vec<CredentialId>>,
     pub(crate) turned_away: Channel<Arc<BTreeSet<CredentialId>>>,
+    pub(crate) explainer: OnceLock<WaitExplainer>,
+}
+
+impl Announcements {
+    /// What holds back a mint of this replica.
+    pub(crate) fn explain_wait(&self, id: &CredentialId) -> Option<String> {
+        Some(self.explainer.get()?(id)?.to_string())
+    }
 }
 
 /// One kind of message, which is received as `T`.
@@ -121,6 +130,24 @@ async fn announce_turned_away(local: &Local) {
         join_all(others.map(|replica| send(local, replica, &[], encoded.clone()))).await;
         sleep(SEND_INTERVAL).await;
     }
+}
+
+/// Asks the owner of a credential what holds back its mint. Replicas before release 0.2.0 do not
+/// know this call.
+pub(crate) async fn why_waiting(local: Arc<Local>, id: CredentialId) -> Option<String> {
+    let state = local.views.state();
+    let owner = owner_of(&state, state.credentials.get(&id)?.shard)?;
+    if owner == local.me.replica {
+        return local.readers.explain_wait(&id);
+    }
+
+    let request = wire::ExplainWaitRequest {
+        envelope: local.peer_status.envelope(owner),
+        credential: encode(&id).into(),
+    };
+    let mut client = local.client(owner).ok()?;
+    let response = timeout(SEND_TIMEOUT, client.explain_wait(request)).await;
+    response.ok()?.ok()?.into_inner().reason
 }
 
 fn by_owner(local: &Local, ids: BTreeSet<CredentialId>) -> BTreeMap<ReplicaId, Vec<CredentialId>> {

@@ -9,6 +9,7 @@ mod certificates;
 mod connections;
 mod identities;
 mod incidents;
+pub(crate) mod lost_grants;
 mod memory;
 pub(crate) mod shared_settings;
 mod state;
@@ -22,7 +23,6 @@ use evermint_core::id::Position;
 use evermint_core::port::StateView as _;
 use evermint_core::suggest;
 use evermint_metrics::total;
-use evermint_minter::HttpMinter;
 use evermint_proto::v1::ClusterCheck;
 use evermint_replica::{DiskSpace, Node};
 use evermint_runtime::external_file;
@@ -64,7 +64,6 @@ pub(crate) struct Monitor {
     /// The limit of the API's connections.
     connections_max: usize,
     export: Option<Exported>,
-    minter: Arc<HttpMinter>,
     samples: Mutex<Samples>,
     pub(crate) hosts: Arc<identities::Hosts>,
     pub(crate) shared_settings: Arc<shared_settings::SharedSettings>,
@@ -92,7 +91,6 @@ impl Monitor {
         api: evermint_gateway::Metrics,
         connections_max: usize,
         export: Option<Exported>,
-        minter: Arc<HttpMinter>,
     ) -> Self {
         Self {
             node,
@@ -100,7 +98,6 @@ impl Monitor {
             api,
             connections_max,
             export,
-            minter,
             samples: Mutex::default(),
             hosts: Arc::default(),
             shared_settings: Arc::default(),
@@ -191,7 +188,7 @@ impl Monitor {
             self.connections_max,
             self.node.state().replicas.len(),
         ));
-        checks.push(lost_grants(&self.minter.losing_grants()));
+        checks.push(lost_grants::check(&self.node.state(), self.node.now()));
         checks.push(self.hosts.check());
         checks.push(identities::waiting_key(&self.node.state()));
         checks.push(critical(
@@ -271,23 +268,6 @@ impl Monitor {
         (age > self.settings.backup_every.get() + BACKUP_DELAY_MAX)
             .then(|| format!("the newest backup is {} minutes old", age.as_secs() / 60))
     }
-}
-
-fn lost_grants(issuers: &[String]) -> ClusterCheck {
-    warning(
-        "lost-grants",
-        (!issuers.is_empty()).then(|| {
-            format!(
-                "responses of {} get lost after it has replaced the refresh token, so each failed \
-                 mint costs a grant; this replica holds back its mints",
-                issuers.join(", ")
-            )
-        }),
-        &format!(
-            "have the issuer repaired; {} lists the users who have to log in again",
-            suggest!("connector connections NAME --problems")
-        ),
-    )
 }
 
 fn warning(name: &str, finding: Option<String>, remedy: &str) -> ClusterCheck {

@@ -86,7 +86,7 @@ former! {
         limit_sandboxes: usize;
     }
     fixed {
-        shutdown_grace: Time => "mints have 30s to finish, or the ticket's lifetime if that is shorter";
+        shutdown_grace: Time => "a replica that stops waits for its running mints";
         oidc_leeway: Time => "the value is 30s";
         oidc_keys_ttl: Time => "the value is 1h";
         // The example file of the release has this line; `complete` refuses other values.

@@ -1,14 +1,18 @@
 //! Wraps the minter and the proposer that the actors use, to record metrics and traces of mints
 //! without changing the actors.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use async_trait::async_trait;
 use evermint_core::audit::Origin;
 use evermint_core::command::{Answer, Command};
-use evermint_core::mint::{Admission, DueMint, Failure, MintOrder, Minted, Outage, RevokeOrder};
+use evermint_core::losses::{GrantSource, Losses};
+use evermint_core::mint::{
+    Admission, Blocked, DueMint, Failure, MintOrder, Minted, Outage, RevokeOrder,
+};
 use evermint_core::port::{Minter, ProposeError, Proposer};
+use evermint_core::time::UnixMs;
 use futures::future::BoxFuture;
 
 use crate::telemetry::traces::{MintStep, Traces};
@@ -90,6 +94,14 @@ impl<T: Minter> Minter for Metered<T> {
 
     fn probe_now(&self, mint: DueMint<'_>) {
         self.port.probe_now(mint);
+    }
+
+    fn blocked(&self, mint: DueMint<'_>) -> Option<Blocked> {
+        self.port.blocked(mint)
+    }
+
+    fn note_losses(&self, losses: BTreeMap<GrantSource, Losses>, now: UnixMs) {
+        self.port.note_losses(losses, now);
     }
 
     async fn mint(&self, order: MintOrder) -> Result<Minted, Failure> {

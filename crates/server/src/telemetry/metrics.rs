@@ -156,16 +156,17 @@ impl Observed {
 
         let mut breakers = self.minter.breakers();
         breakers.sort_by(|(a, a_open), (b, b_open)| b_open.cmp(a_open).then(a.cmp(b)));
-        let losing = self.minter.losing_grants();
         for (issuer, is_open) in breakers.iter().take(ISSUERS_MAX) {
-            snapshot
-                .losing_grants
-                .with_label_values(&[issuer])
-                .set(losing.contains(issuer).into());
+            snapshot.losing_grants.with_label_values(&[issuer]).set(0);
             snapshot
                 .breaker_open
                 .with_label_values(&[issuer])
                 .set((*is_open).into());
+        }
+        let state = self.node.state();
+        for lost in state.lost_grants(self.node.now()).iter().take(ISSUERS_MAX) {
+            let issuer = crate::monitor::lost_grants::issuer(lost);
+            snapshot.losing_grants.with_label_values(&[&issuer]).set(1);
         }
 
         evermint_metrics::render(all(

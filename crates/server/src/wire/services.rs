@@ -37,10 +37,6 @@ use crate::telemetry::traces::Traces;
 use crate::webhooks::Courier;
 use crate::webhooks::WebhookClient;
 
-/// Longest wait for running mints when a replica stops. The unit and the chart in `deploy` wait
-/// longer.
-const SHUTDOWN_GRACE: Duration = Duration::from_secs(30);
-
 /// The clients for other servers.
 pub(super) struct Outbound {
     minter: Arc<HttpMinter>,
@@ -218,7 +214,6 @@ impl Services<'_> {
             self.api_metrics.clone(),
             config::connections_max(self.settings),
             export,
-            Arc::clone(&self.outbound.minter),
         ));
         parts.until_stop("the monitor", Arc::clone(&monitor), Monitor::run);
 
@@ -347,8 +342,9 @@ async fn run_actors(
     let grace = if kill.is_cancelled() {
         Duration::ZERO
     } else {
-        // No mint lasts longer than its ticket.
-        SHUTDOWN_GRACE.min(Duration::from_millis(view.state().settings().ticket_ttl_ms))
+        // No mint waits longer for its response. The files in `deploy` allow for the defaults.
+        let settings = view.state().settings();
+        Duration::from_millis(settings.ticket_ttl_ms + settings.doubt_wait_ms)
     };
     Ok(tree.shutdown(grace).await)
 }

@@ -34,8 +34,8 @@ spec:
       serviceAccountName: {{ $name }}
       # Variables of a service named "evermint" would look like settings.
       enableServiceLinks: false
-      # After the delay, running mints have 30 seconds to finish.
-      terminationGracePeriodSeconds: {{ add (include "evermint.seconds" $delay) 45 }}
+      # After the delay, running mints have 3 minutes to finish.
+      terminationGracePeriodSeconds: {{ add (include "evermint.seconds" $delay) 195 }}
       {{- with .Values.priorityClassName }}
       priorityClassName: {{ . | quote }}
       {{- end }}

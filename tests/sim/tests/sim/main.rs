@@ -3,5 +3,6 @@
 
 mod clocks;
 mod late_return;
+mod lost_responses;
 mod simulation;
 mod support;

@@ -23,6 +23,7 @@ pub(crate) fn quiet(seed: u64, replicas: usize, set: usize) -> Config {
     (config.lost, config.doubled, config.late) = (0, 0, 0);
     (config.failed, config.throttled) = (0, 0);
     (config.hung, config.undelivered, config.slowest) = (0, 0, 50);
+    config.unknown_grace = 0;
     config.schedule = Vec::new();
     config
 }

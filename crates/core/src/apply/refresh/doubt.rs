@@ -10,9 +10,9 @@ use std::time::Duration;
 use crate::apply::Tx;
 use crate::audit::MintEnd;
 use crate::command::{Done, Outcome, Refusal};
-use crate::credential::{Credential, Doubt, Phase, ResponseStatus, Ticket, Verdict};
+use crate::credential::{Credential, Doubt, LostMint, Phase, ResponseStatus, Ticket, Verdict};
 use crate::id::{CredentialId, ReplicaId};
-use crate::mint::Failure;
+use crate::mint::{Failure, FailureKind};
 use crate::refresh::RETRY_AFTER_MAX_MS;
 use crate::time::UnixMs;
 use crate::version::Feature;
@@ -50,9 +50,12 @@ impl Tx<'_> {
 
         // Retries in doubt use the same material, so the first lost mint is the relevant one.
         if consumes_material {
-            refresh
-                .lost
-                .get_or_insert_with(|| Box::new(doubt.ticket.lost()));
+            refresh.lost.get_or_insert_with(|| {
+                Box::new(LostMint {
+                    is_interrupted: self.is_interrupted(failure),
+                    ..ticket.lost()
+                })
+            });
         }
         doubt.until = doubt::until(self.state, &credential, &refresh, &doubt, self.stamp.at);
         let scheduler = self.scheduler(&refresh);
@@ -64,6 +67,12 @@ impl Tx<'_> {
         self.put_credential(credential);
         self.audit_mint(&id, &ticket, MintEnd::InDoubt);
         Ok(Done::Settled)
+    }
+
+    /// Whether the process that sent a request has not reported the loss of its response itself.
+    fn is_interrupted(&self, failure: Option<&Failure>) -> bool {
+        self.state.has(Feature::CountedLosses)
+            && failure.is_none_or(|failure| failure.kind != FailureKind::LostResponse)
     }
 
     /// A replica that has not reported may still have the response in its journal. One that has
@@ -154,7 +163,12 @@ impl Tx<'_> {
         };
 
         doubt.response = response;
-        let remedy = doubt.remedy(failure);
+        let (ticket, remedy) = (doubt.ticket.id, doubt.remedy(failure));
+        if let Some(lost) = &mut refresh.lost
+            && lost.ticket == ticket
+        {
+            lost.is_interrupted = self.is_interrupted(failure);
+        }
         if refresh.health().verdict == Verdict::InDoubt {
             refresh.set_remedy(remedy);
         }

@@ -99,7 +99,11 @@ impl Scheduler<'_> {
         if doubt.waits() {
             return doubt.until;
         }
-        let retry_at = self.exponential(credential, failures.max(1), 0);
+
+        // Earlier failures have spent nothing, and must not make this retry miss a grace period.
+        let is_first_loss = self.refresh.has_lost(doubt.ticket.id) && self.retries_promptly();
+        let failures = if is_first_loss { 1 } else { failures.max(1) };
+        let retry_at = self.exponential(credential, failures, 0);
         match GraceWindow::after_lost_mint(self.state, self.refresh) {
             Some(window) if self.now <= window.last_start => window.limit(retry_at, self.now),
             Some(_) | None => retry_at,

@@ -26,6 +26,14 @@ impl Scheduler<'_> {
         if is_stored { kind } else { FailureKind::Other }
     }
 
+    pub(super) fn retries_promptly(&self) -> bool {
+        self.state.has(Feature::PromptRetries)
+    }
+
+    pub(super) fn names_lost_responses(&self) -> bool {
+        self.state.has(Feature::CountedLosses)
+    }
+
     pub(super) fn counts_lost_responses(&self) -> bool {
         self.state.has(Feature::DoubtRecovery)
     }

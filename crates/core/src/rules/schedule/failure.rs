@@ -230,7 +230,14 @@ impl Scheduler<'_> {
                 self.health(Verdict::Retrying, cause, remedy)
             }
         };
-        let kind = self.kind_at_level(failure.kind);
+        let is_lost = failure.class == GrantRefused
+            && failure.kind == FailureKind::Other
+            && self.refresh.may_have_spent_token();
+        let kind = if is_lost && self.names_lost_responses() {
+            FailureKind::LostResponse
+        } else {
+            self.kind_at_level(failure.kind)
+        };
         Health { kind, ..health }
     }
 

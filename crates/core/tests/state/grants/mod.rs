@@ -2,6 +2,7 @@
 
 mod changes;
 mod late_responses;
+mod losses;
 mod plans;
 mod retries;
 

@@ -102,6 +102,19 @@ fn the_retry_comes_before_the_expiry_when_no_journal_can_bring_the_answer() {
 }
 
 #[test]
+fn a_lost_response_is_retried_promptly_however_long_the_token_lasts() {
+    let before = Feature::PromptRetries.level() - 1;
+    for (level, seconds) in [(FEATURE_LEVEL, 10), (before, 55 * 60)] {
+        let mut w = World::at_level(level, ReplayPolicy::Strict);
+        w.mint(1, "rt-1");
+        w.done(w.claim(2));
+        w.done(w.fail(2, FailureClass::Unclear));
+
+        assert_eq!(due(&w), w.now + Duration::from_secs(seconds), "{level}");
+    }
+}
+
+#[test]
 fn another_replay_policy_applies_to_the_open_doubt() {
     let mut w = World::new(ReplayPolicy::Strict);
     w.mint(1, "rt-1");

@@ -388,6 +388,22 @@ async fn a_file_with_long_refresh_tokens_is_imported() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn users_with_many_scopes_are_imported() {
+    let app = App::start().await;
+    let scope = Vec::from_iter((0..40).map(|n| format!("read:{n}"))).join(" ");
+    let line =
+        |n| json!({"user": format!("u{n}"), "refresh_token": format!("t{n}"), "scope": scope});
+    let lines = Vec::from_iter((0..500).map(|n| line(n).to_string()));
+    app.env.write("grants", &lines.join("\n"));
+
+    assert_eq!(
+        app.json("connector import calendar grants")["imported"],
+        500
+    );
+    app.env.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_import_is_split_further_if_the_settings_of_its_users_are_large() {
     let app = App::start().await;
     let scopes = Vec::from_iter((0..30).map(|n| format!("--scope {n:w<100}"))).join(" ");

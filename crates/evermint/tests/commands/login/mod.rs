@@ -7,6 +7,7 @@ mod connector;
 mod declared;
 mod default_credentials;
 mod hosted;
+mod lost_grants;
 mod mcp;
 mod service;
 mod services;

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use evermint_core::command::{Command, DropExpiredTokens, MintOnDemand};
 use evermint_core::connector::BATCH_MAX;
-use evermint_core::credential::{Credential, Phase};
+use evermint_core::credential::{Credential, Phase, Verdict};
 use evermint_core::id::{CredentialId, Position, SandboxId, ShardId};
 use evermint_core::priority::READER_WAIT;
 use evermint_core::provider::Sandbox;
@@ -130,6 +130,20 @@ impl Operations {
         Some(DEMAND_INTERVAL)
     }
 
+    /// Asks the owner of an overdue mint what holds it back.
+    pub(crate) async fn why_waiting(&self, credential: &Credential) -> Option<String> {
+        let (due_at, _) = credential.due()?;
+        if self.replica.now() < due_at {
+            return None;
+        }
+        let parent = credential
+            .id
+            .parent()
+            .filter(|_| credential.borrows_tickets());
+        let minted_by = parent.as_ref().unwrap_or(&credential.id);
+        self.replica.view.why_waiting(minted_by).await
+    }
+
     /// The parent that has to mint before the narrowed `credential` can.
     fn blocking_parent(&self, credential: &Credential) -> Option<Arc<Credential>> {
         if !credential.is_derived() {
@@ -219,9 +233,11 @@ impl Operations {
             let own_change = self.wakeups.changed(&old.id);
             let state = self.state();
             let credential = state.credentials.get(&old.id);
-            let awaited =
-                credential.filter(|c| is_worth_waiting(&state, old, c, self.replica.now()));
-            let left = until.saturating_duration_since(Instant::now());
+            let (now, left) = (
+                self.replica.now(),
+                until.saturating_duration_since(Instant::now()),
+            );
+            let awaited = credential.filter(|c| is_worth_waiting(&state, old, c, now, left));
             let has_time = !left.is_zero() && view.without_leader() < LEADER_WAIT;
             let Some(credential) = awaited else {
                 return;
@@ -295,8 +311,15 @@ fn bundle_wait(connection: &Credential, now: UnixMs) -> Duration {
 ///
 /// A reader waits for a first attempt, and for one retry of refused material, because an app that is
 /// told to send its user to a login will not ask again. It also waits for one retry after an outage,
-/// unless that is running already and may hang. If the outage goes on, the owner turns it away.
-fn is_worth_waiting(state: &State, old: &Credential, current: &Credential, now: UnixMs) -> bool {
+/// unless that is running already and may hang. If the outage goes on, the owner turns it away. After
+/// a rate limit, it waits for the retries that come in the time that it has `left`.
+fn is_worth_waiting(
+    state: &State,
+    old: &Credential,
+    current: &Credential,
+    now: UnixMs,
+    left: Duration,
+) -> bool {
     let Some((before, refresh)) = old.refresh.as_ref().zip(current.refresh.as_ref()) else {
         return false;
     };
@@ -306,6 +329,9 @@ fn is_worth_waiting(state: &State, old: &Credential, current: &Credential, now: 
     }
     if refresh.failures() == 0 {
         return true;
+    }
+    if refresh.health().verdict == Verdict::Throttled {
+        return refresh.due_at() < now + left;
     }
 
     let is_retry_imminent = refresh.due_at() <= now || current.is_wanted_at(state, now);

@@ -32,7 +32,7 @@ use reqwest::redirect::Policy;
 use tokio::time::timeout;
 
 pub use self::no_answer::NoAnswer;
-use self::no_answer::{Delivery, describe, unsent, unsent_by_limit};
+use self::no_answer::{Delivery, describe, no_response, unsent, unsent_by_limit};
 pub use self::request::IssuerRequest;
 pub use self::response::{ANSWER_MAX, IssuerResponse};
 use crate::Error;
@@ -44,9 +44,9 @@ use crate::http::endpoint::{CheckedEndpoint, EndpointRules};
 use crate::http::resolver::{CheckedResolver, PreparedAddresses};
 use crate::limits::issuer_limiter::{IssuerLimiter, IssuerLimiters, IssuerPermit};
 
-/// After the time for the response, time to read one that may already have arrived while the
-/// process was stopped. The response is still useful, and nothing more can be sent.
-const LATE_RESPONSE_TIMEOUT: Duration = Duration::from_millis(100);
+/// Before a connection is closed, time to read a response that has arrived while the process was
+/// stopped.
+const LAST_READ_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Sends requests to issuers.
 #[derive(Debug)]
@@ -177,7 +177,7 @@ impl Transport {
         // the result. After a longer wait, too little time is left for the response, and a
         // single-use token could be lost.
         let max_wait = deadline.remaining() / 2;
-        let entering = limiter.enter_after_probe(deadline.requester(), max_wait);
+        let entering = limiter.enter(deadline.requester(), max_wait);
         match within_deadline(deadline, entering).await {
             Some(Ok(permit)) => Ok(permit),
             Some(Err(limited)) => Err(unsent_by_limit(issuer, limited)),
@@ -238,11 +238,22 @@ impl Transport {
         // Once the request is sent, its response may hold the only copy of a new refresh token, so
         // wait longer for it.
         if outcome.is_none() && right.is_taken() {
-            let deadline = ResponseDeadline(&**deadline);
-            outcome = within_deadline(&deadline, exchange.as_mut()).await;
+            let in_time = ResponseDeadline(|| deadline.remaining_for_response());
+            outcome = within_deadline(&in_time, exchange.as_mut()).await;
         }
         if outcome.is_none() && right.is_taken() {
-            outcome = timeout(LATE_RESPONSE_TIMEOUT, exchange).await.ok();
+            // The issuer has failed to respond in time, and the slot is needed by other mints.
+            permit.failed();
+
+            let late = ResponseDeadline(|| deadline.remaining_for_late_response());
+            let outcome = match within_deadline(&late, exchange.as_mut()).await {
+                Some(outcome) => Ok(outcome),
+                None => timeout(LAST_READ_TIMEOUT, exchange).await,
+            };
+            return match outcome {
+                Ok(outcome) => outcome.map_err(|e| describe(&issuer, &e, Delivery::MaybeSent)),
+                Err(_) => Err(no_response(&issuer)),
+            };
         }
 
         drop(revoke);
@@ -277,9 +288,7 @@ impl Transport {
             ))),
             None => {
                 permit.failed();
-                Err(NoAnswer::Lost {
-                    cause: format!("{issuer} did not answer before the deadline"),
-                })
+                Err(no_response(&issuer))
             }
         }
     }

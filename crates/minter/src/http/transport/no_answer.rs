@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use evermint_core::cause::root_cause;
+use evermint_core::mint::Blocked;
 
 use super::trust;
 use crate::http::endpoint::EndpointRefused;
-use crate::limits::issuer_limiter::LimitError;
+use crate::limits::issuer_limiter::Hold;
 
 /// Why there is no complete response. Contains no secret.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -44,25 +45,25 @@ pub(super) fn unsent(cause: String) -> NoAnswer {
     }
 }
 
-pub(super) fn unsent_by_limit(issuer: &str, limited: LimitError) -> NoAnswer {
-    let (cause, retry_after) = match limited {
-        LimitError::Unavailable(wait) => (
-            "did not answer the last requests, and is paused for a while",
-            Some(wait),
-        ),
-        LimitError::RateLimited(wait) => (
-            "has reached its rate limit (issuers.requests_per_minute)",
-            Some(wait),
-        ),
-        LimitError::Busy => (
-            "is busy with the maximum number of simultaneous requests (issuers.concurrency)",
-            None,
-        ),
+pub(super) fn no_response(issuer: &str) -> NoAnswer {
+    NoAnswer::Lost {
+        cause: format!("{issuer} did not answer before the deadline"),
+    }
+}
+
+pub(super) fn unsent_by_limit(issuer: &str, hold: Hold) -> NoAnswer {
+    let cause = match hold.reason {
+        Blocked::Rate => "has reached its rate limit (issuers.requests_per_minute)",
+        Blocked::Slots => {
+            "is busy with the maximum number of simultaneous requests (issuers.concurrency)"
+        }
+        // Only circuit breakers are left for a request that waits in no queue.
+        _ => "did not answer the last requests, and is paused for a while",
     };
     NoAnswer::Unsent {
         cause: format!("{issuer} {cause}"),
         remedy: "",
-        retry_after,
+        retry_after: hold.wait,
     }
 }
 

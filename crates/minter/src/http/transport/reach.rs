@@ -27,10 +27,7 @@ impl Transport {
         let late = || unsent(format!("{} did not answer in time", endpoint.authority));
 
         let max_wait = deadline.remaining() / 2;
-        let admission = self
-            .limiters
-            .for_issuer(&issuer)
-            .enter_after_probe(None, max_wait);
+        let admission = self.limiters.for_issuer(&issuer).enter(None, max_wait);
         let permit = within_deadline(deadline, admission)
             .await
             .ok_or_else(late)?

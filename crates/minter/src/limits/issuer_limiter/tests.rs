@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use evermint_core::time::UnixMs;
+use evermint_core::priority::Priority;
 use futures::future::join_all;
 
 use super::*;
@@ -19,12 +19,30 @@ fn limiters(change: impl FnOnce(&mut Config)) -> IssuerLimiters {
 fn requester(workspace: &str, app: u64) -> Requester {
     Requester {
         workspace: workspace.parse().unwrap(),
-        endpoint: 0,
+        source: Default::default(),
         app,
         is_suspect: false,
         risks_grant: false,
         may_have_spent_grant: false,
+        is_decisive_retry: false,
     }
+}
+
+#[derive(Clone, Copy)]
+struct Urgency {
+    priority: Priority,
+    needed_by: UnixMs,
+}
+
+impl IssuerLimiter {
+    async fn admit(self: Arc<Self>, requester: Requester, urgency: Urgency) -> IssuerPermit {
+        let request = Request::mint(requester, urgency.priority, urgency.needed_by);
+        self.wait(request, false).await
+    }
+}
+
+fn scheduled_mint(app: u64) -> Request {
+    Request::mint(requester("a", app), Priority::Scheduled, UnixMs(0))
 }
 
 fn urgency(priority: Priority, needed_by: u64) -> Urgency {
@@ -37,6 +55,9 @@ fn urgency(priority: Priority, needed_by: u64) -> Urgency {
 fn scheduled(needed_by: u64) -> Urgency {
     urgency(Priority::Scheduled, needed_by)
 }
+
+const FIRST_PAUSE: (Blocked, Option<Duration>) =
+    (Blocked::IssuerFails, Some(Duration::from_secs(2)));
 
 const LONG_WAIT: Duration = Duration::from_secs(3600);
 
@@ -79,7 +100,7 @@ async fn a_request_during_a_probe_is_admitted_only_if_the_probe_succeeds() {
             .await
             .unwrap();
 
-        let second = tokio::spawn(limiters.for_issuer("a").enter_after_probe(None, LONG_WAIT));
+        let second = tokio::spawn(limiters.for_issuer("a").enter(None, LONG_WAIT));
         sleep(Duration::from_millis(300)).await;
         if has_recovered {
             probe.succeeded();
@@ -97,7 +118,7 @@ async fn queued_mints_sleep_until_the_breaker_opens() {
     let polls = Arc::new(AtomicUsize::new(0));
     let waiting = [(); 3].map(|()| {
         let polls = Arc::clone(&polls);
-        let mut outage = Box::pin(limiters.for_issuer("a").outage(requester("a", 0)));
+        let mut outage = Box::pin(limiters.for_issuer("a").outage_for(scheduled_mint(0)));
         tokio::spawn(std::future::poll_fn(move |context| {
             polls.fetch_add(1, Ordering::SeqCst);
             outage.as_mut().poll(context)
@@ -252,7 +273,7 @@ async fn a_slot_beyond_the_tickets_end_is_not_waited_for() {
         .await
         .unwrap_err();
     assert!(
-        matches!(shut, LimitError::RateLimited(wait) if wait > Duration::from_secs(50)),
+        shut.reason == Blocked::Rate && shut.wait > Some(Duration::from_secs(50)),
         "{shut:?}"
     );
     assert_eq!(began.elapsed(), Duration::ZERO);
@@ -271,7 +292,7 @@ async fn a_turn_that_does_not_come_is_not_waited_for_any_longer() {
         .for_issuer("a")
         .enter(None, Duration::from_secs(5))
         .await;
-    assert_eq!(shut.unwrap_err(), LimitError::Busy);
+    assert_eq!(shut.unwrap_err().reason, Blocked::Slots);
     assert_eq!(began.elapsed(), Duration::from_secs(5));
 }
 
@@ -291,7 +312,7 @@ async fn an_issuer_that_is_down_is_left_alone_and_then_probed() {
         .enter(None, LONG_WAIT)
         .await
         .unwrap_err();
-    assert_eq!(shut, LimitError::Unavailable(Duration::from_secs(2)));
+    assert_eq!((shut.reason, shut.wait), FIRST_PAUSE);
     sleep(Duration::from_secs(2)).await;
     let probe = limiters
         .for_issuer("a")
@@ -388,7 +409,7 @@ async fn quiet_issuers_are_forgotten_and_those_that_are_down_are_not() {
     for n in 0..2 * ISSUERS_MAX {
         limiters.for_issuer(&format!("host-{n}"));
     }
-    assert!(locked(&limiters.limiters).len() <= ISSUERS_MAX);
+    assert!(locked(&limiters.known).limiters.len() <= ISSUERS_MAX);
     assert!(
         limiters
             .for_issuer("down")
@@ -407,15 +428,17 @@ async fn only_failures_in_a_row_open_a_breaker() {
         enter().await.unwrap().failed();
         enter().await.unwrap().succeeded();
     }
-    assert!(limiters.for_issuer("a").is_in_initial_state());
+    assert!(
+        limiters
+            .for_issuer("a")
+            .breakers(ScopedBreakers::is_in_initial_state)
+    );
 
     for _ in 0..3 {
         enter().await.unwrap().failed();
     }
-    assert_eq!(
-        enter().await.unwrap_err(),
-        LimitError::Unavailable(Duration::from_secs(2))
-    );
+    let shut = enter().await.unwrap_err();
+    assert_eq!((shut.reason, shut.wait), FIRST_PAUSE);
 }
 
 /// Lets each requester fail after `latency`, again and again. Returns the count of their requests.

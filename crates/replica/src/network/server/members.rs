@@ -319,6 +319,18 @@ impl Replica for ServerState {
         Ok(Response::new(wire::Empty {}))
     }
 
+    async fn explain_wait(
+        &self,
+        request: Request<wire::ExplainWaitRequest>,
+    ) -> Result<Response<wire::ExplainWaitResponse>, Status> {
+        let (_, extensions, request) = request.into_parts();
+        let local = self.authorize(&extensions, request.envelope.as_ref(), MessageKind::Call)?;
+        let id = decode(&request.credential)
+            .map_err(|_| unreadable(UnreadableBytes::Damaged("the id of a credential")))?;
+        let reason = local.readers.explain_wait(&id);
+        Ok(Response::new(wire::ExplainWaitResponse { reason }))
+    }
+
     async fn read_index(
         &self,
         request: Request<wire::ReadIndexRequest>,

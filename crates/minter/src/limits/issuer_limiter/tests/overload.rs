@@ -76,10 +76,11 @@ async fn mints_that_leave_the_queue_leave_nothing_behind() {
     sleep(Duration::from_secs(1)).await;
     let _others = queue_mints(&limiter, 3, Priority::Awaited);
     sleep(Duration::from_secs(1)).await;
-    assert_eq!(limiter.queue.len(), 101);
+    let waiting = || locked(&limiter.driver.0).tasks.len();
+    assert_eq!(waiting(), 102);
 
     mints.shutdown().await;
-    assert!(limiter.queue.len() <= 3, "{}", limiter.queue.len());
+    assert_eq!(waiting(), 3);
 }
 
 /// The number of requests in the ten minutes after the first, if 1,000 mints with this priority
@@ -129,12 +130,12 @@ async fn rate_limits_are_no_outage_and_hold_back_no_other_app() {
             let permit = Arc::clone(&limiter).admit(requester("a", app), scheduled(0));
             permit.await.throttled();
         }
-        assert!(!limiter.is_down(&requester("a", app)));
+        assert!(!limiter.is_down(&scheduled_mint(app)));
     }
 
-    let is_paused = |app| limiter.peek(scopes(Some(&requester("a", app)))).is_err();
-    assert!(is_paused(19));
-    assert!(!is_paused(20));
+    let is_paused = |app| limiter.hold(&scheduled_mint(app)).map(|hold| hold.reason);
+    assert_eq!(is_paused(19), Some(Blocked::Throttled));
+    assert_eq!(is_paused(20), None);
 }
 
 #[tokio::test(start_paused = true)]
@@ -237,7 +238,7 @@ async fn an_outage_is_lasting_after_ten_seconds_unless_a_probe_may_end_it_now() 
     let limiter = limiters(|_| ()).for_issuer("issuer");
     let is_lasting = async || {
         Arc::clone(&limiter)
-            .outage(requester("a", 0))
+            .outage_for(scheduled_mint(0))
             .await
             .is_lasting
     };
@@ -278,8 +279,11 @@ async fn a_credential_that_has_failed_in_an_outage_waits_while_others_probe() {
     }
     sleep(Duration::from_secs(1)).await;
 
-    let suspect = requester("a", 0);
-    let mut waiting = std::pin::pin!(limiter.leave_probes_to_others(&suspect));
+    let suspect = Requester {
+        is_suspect: true,
+        ..requester("a", 0)
+    };
+    let mut waiting = std::pin::pin!(Arc::clone(&limiter).admit(suspect, scheduled(0)));
     assert!(
         tokio::time::timeout(Duration::from_secs(120), waiting.as_mut())
             .await
@@ -291,4 +295,55 @@ async fn a_credential_that_has_failed_in_an_outage_waits_while_others_probe() {
             .await
             .is_ok()
     );
+}
+
+/// The first reads of 100 seconds that get a token, if the issuer grants `limit` requests per second
+/// and responds to the others, and to each user who `is_always_limited`, with status 429.
+async fn served_despite_429(reads: u32, limit: u32, is_always_limited: fn(u32) -> bool) -> usize {
+    let limiter = limiters(|_| ()).for_issuer("issuer");
+    let began = Instant::now();
+    let granted = Arc::new(Mutex::new(BTreeMap::<u64, u32>::new()));
+    let mut readers = JoinSet::new();
+    for n in 0..130 * reads {
+        sleep_until(began + Duration::from_secs(1) * n / reads).await;
+        let (limiter, granted) = (Arc::clone(&limiter), Arc::clone(&granted));
+        let read = async move {
+            let mut user = requester("a", 0);
+            for backoff in [1, 2, 4] {
+                let place = limiter.place_for_reader(&user)?;
+                let now = urgency(Priority::Awaited, millis(began.elapsed()));
+                let permit = Arc::clone(&limiter).admit(user.clone(), now).await;
+                drop(place);
+                sleep(LATENCY).await;
+
+                let second = began.elapsed().as_secs();
+                if !is_always_limited(n) && *locked(&granted).entry(second).or_default() < limit {
+                    *locked(&granted).entry(second).or_default() += 1;
+                    permit.succeeded();
+                    return (20..120).contains(&second).then_some(());
+                }
+                permit.throttled();
+                user.is_suspect = true;
+                sleep(Duration::from_secs(backoff)).await;
+            }
+            None
+        };
+        readers.spawn(tokio::time::timeout(READER_WAIT, read));
+    }
+    let reads = readers.join_all().await;
+    reads.into_iter().flatten().flatten().count()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_limit_that_the_issuer_announces_is_used_like_a_configured_one() {
+    for (reads, limit) in [(8, 6), (3, 2), (40, 6), (80, 50)] {
+        let served = served_despite_429(reads, limit, |_| false).await;
+        assert!(served >= 90 * limit as usize, "{reads}, {limit}: {served}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn users_who_always_get_429_do_not_slow_their_app_down() {
+    let served = served_despite_429(8, u32::MAX, |user| user % 8 == 0).await;
+    assert!(served >= 695, "{served} of 700");
 }
