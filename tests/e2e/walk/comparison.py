@@ -82,7 +82,7 @@ class Comparison:
         sandboxes = []
         old = new = Outcome(None, set(), set())
         for length, step in enumerate(script, 1):
-            results = [build.run(step) for build in self.builds]
+            results = [self.builds[0].run(step.before_declared_names()), self.builds[1].run(step)]
             codes = {result.returncode for result in results}
             if step.words[:2] == ("sandbox", "create") and codes == {0}:
                 sandboxes.append(step.words[2])

@@ -19,13 +19,19 @@ class Routing:
 
     key: str = field(default_factory=new_secret)
     targets: dict = field(default_factory=dict)
+    last_target: str | None = None
     allow_vendor_hosts: bool | None = None
+
+    @property
+    def servers(self):
+        """A key without routes keeps its last server."""
+        return set(self.targets.values()) or {self.last_target}
 
     @property
     def allows_vendor(self):
         if VENDOR in self.targets.values():
             return True
-        return not self.targets if self.allow_vendor_hosts is None else self.allow_vendor_hosts
+        return VENDOR in self.servers if self.allow_vendor_hosts is None else self.allow_vendor_hosts
 
 
 def set_up_routes(world):
@@ -37,22 +43,27 @@ def set_up_routes(world):
 
 
 def set_route(world):
-    """Sets a route by a command or by a file, and sometimes forgets its URL."""
+    """Sets a route by a command or by a file, and sometimes forgets its URL or its key."""
     routing = world.routing
     name = world.random.choice(ROUTES)
     target = world.random.choice([*GATEWAYS, *GATEWAYS, VENDOR, None, None])
     url = world.hosts[target].url if target else ""
 
+    lacks_key = target in GATEWAYS and routing.servers.isdisjoint([target, VENDOR]) and world.random.random() < 0.3
+    names_key = target and not lacks_key
+
     route = {"name": name, "provider": "llm", "model": f"m{world.random.randrange(100)}"}
     if world.random.random() < 0.5:
         line = f"inference set {name} --provider=llm --model={route['model']} --no-check --url={url}"
+        line += " --credential-key=MODEL_KEY" if names_key else ""
     else:
         declared = {**route, "url": url} if url else route
+        declared |= {"credential_key": "MODEL_KEY"} if names_key else {}
         (world.cluster.directory / "route.yaml").write_text(json.dumps({"set": "walk", "routes": [declared]}))
         line = "apply -f route.yaml"
 
     leaves_gateway = routing.targets.get(name) in GATEWAYS and not routing.allow_vendor_hosts
-    if not target and (leaves_gateway or not routing.allows_vendor):
+    if lacks_key or (not target and (leaves_gateway or not routing.allows_vendor)):
         world.run_without_effect(line, expect=(1, 2))
     else:
         world.run(line)
@@ -66,9 +77,7 @@ def delete_routes(world):
     world.run(f"inference delete {' '.join(names)}")
 
     for name in names:
-        if name in routing.targets and not routing.allows_vendor:
-            routing.allow_vendor_hosts = False
-        routing.targets.pop(name, None)
+        routing.last_target = routing.targets.pop(name, routing.last_target)
     check_destinations(world)
 
 

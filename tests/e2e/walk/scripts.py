@@ -5,6 +5,7 @@ Unlike the steps of a walk, a script expects nothing. An earlier release supplie
 
 import json
 import random
+import re
 import shlex
 from dataclasses import dataclass, field
 
@@ -36,6 +37,11 @@ class Command:
         words = [*map("=".join, self.variables), "evermint", *self.words]
         return shlex.join(words) + (f" <<<{shlex.quote(self.stdin)}" if self.stdin else "")
 
+    def before_declared_names(self):
+        """The same command for 0.1.11, which takes a credential of any name."""
+        words = tuple(word.replace("--add-credential", "--credential") for word in self.words)
+        return Command(words, re.sub(r', "extra_credentials": \[.*?\]', "", self.stdin), self.variables)
+
 
 @dataclass
 class Provider:
@@ -45,6 +51,12 @@ class Provider:
     kind: str
     config: dict
     keys: dict = field(default_factory=dict)
+
+    def is_extra(self, key):
+        return self.kind.startswith("generic") or key != DECLARED_KEYS[self.kind]
+
+    def credential_options(self, values):
+        return [f"--{'add-' * self.is_extra(key)}credential={key}={value}" for key, value in values.items()]
 
 
 def command(line, *more):
@@ -147,7 +159,7 @@ class Author:
             provider.config["client_id"] = "machine"
             line += f" --credential-key=MINTED --token-url={self.issuer.url}/token"
             line += f" --credential=client_secret={CLIENT_SECRET}"
-        yield command(line, *options("config", provider.config), *options("credential", provider.keys))
+        yield command(line, *options("config", provider.config), *provider.credential_options(provider.keys))
         yield command(f"sandbox create {provider.name} --provider={provider.name}")
 
     def new_route(self, provider):
@@ -156,7 +168,7 @@ class Author:
             route |= {"url": self.url(provider), "protocol": "openai"}
         elif self.sometimes(0.5):
             route["url"] = self.url(provider)
-        if provider.keys and self.sometimes(0.25):
+        if provider.keys and self.sometimes(0.5):
             route["credential_key"] = self.random.choice(list(provider.keys))
         if len(provider.keys) > 1 and self.sometimes(0.2):
             route["headers"] = {"X-Gateway-Key": f"{{{self.random.choice(list(provider.keys))}}}"}
@@ -198,11 +210,11 @@ class Author:
         return command(f"provider update {provider.name}", *flags)
 
     def add_key(self, provider):
-        yield self.update(provider, *options("credential", self.new_key(provider)))
+        yield self.update(provider, *provider.credential_options(self.new_key(provider)))
 
     def replace_value(self, provider):
         name = self.random.choice(list(provider.keys) or [None])
-        yield self.update(provider, *options("credential", self.new_key(provider, name)))
+        yield self.update(provider, *provider.credential_options(self.new_key(provider, name)))
 
     def move_key(self, provider):
         """Gives a new value together with an address. The provider's file stays as it is."""
@@ -211,7 +223,8 @@ class Author:
         setting = self.address_setting(provider)
         if not setting or self.sometimes(0.3):
             setting = {f"server.{name}": self.url(provider)}
-        yield self.update(provider, f"--credential={name}=sk-{self.secrets}-{name}", *options("config", setting))
+        value = provider.credential_options({name: f"sk-{self.secrets}-{name}"})
+        yield self.update(provider, *value, *options("config", setting))
 
     def removal(self, provider):
         names = self.random.sample(list(provider.keys), min(len(provider.keys), 1))
@@ -225,7 +238,7 @@ class Author:
     def exchange_key(self, provider):
         """Removes one key and adds another, in either order or in one command."""
         remove = self.removal(provider)
-        add = options("credential", self.new_key(provider))
+        add = provider.credential_options(self.new_key(provider))
         for flags in self.random.choice([[add, remove], [add, remove], [remove, add], [add + remove]]):
             yield self.update(provider, *flags)
 
@@ -258,7 +271,7 @@ class Author:
         file = {"routes": [route for route in self.routes.values() if route["provider"] == provider.name]}
         if provider.kind != "generic-oauth2":
             declared = {"name": provider.name, "type": provider.kind, "config": provider.config, "credentials": keys}
-            file["providers"] = [declared]
+            file["providers"] = [declared | {"extra_credentials": list(filter(provider.is_extra, keys))}]
         if provider.kind == "vendor" and self.sometimes(0.5):
             file["profiles"] = [json.loads(self.hosts.profile(self.random.choice(list(self.hosts))))]
 

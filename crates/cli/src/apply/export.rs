@@ -246,6 +246,7 @@ fn export_provider(
             0 | 1 => refreshes.pop().map(Box::new).map(Refreshes::One),
             _ => Some(Refreshes::Several(refreshes)),
         },
+        extra_credentials: stored.extra_credentials,
         allow_long_lived: stored.allow_long_lived,
         identity: String::new(),
         renamed_from: stored.renamed_from,

@@ -102,6 +102,9 @@ pub(super) struct Provider {
     /// Static credentials and material, as for `provider create --credential`.
     #[serde(skip_serializing_if = "is_default")]
     pub(super) credentials: BTreeMap<String, SecretRef>,
+    /// Those of its static credentials whose names the type does not declare.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(super) extra_credentials: Vec<String>,
     /// Further settings of the minted credential, or a list of them for several.
     #[serde(skip_serializing_if = "is_default")]
     #[schemars(with = "Refreshes")]

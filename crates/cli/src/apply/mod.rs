@@ -66,8 +66,8 @@ pub struct DiffArgs {
     /// A YAML file, a directory of them, or - for standard input (repeatable).
     #[arg(long, short = 'f', required = true, value_name = "FILE|DIR")]
     file: Vec<PathBuf>,
-    /// Also delete objects that belong to this set but are no longer in its files. Only affects
-    /// workspaces that the files list.
+    /// Also delete objects that belong to this set but are no longer in its files. The set needs a
+    /// name. Only affects workspaces that the files list.
     #[arg(long)]
     prune: bool,
     /// Name of the set of objects that these files manage, for --prune. Default: their `set` field,
@@ -105,17 +105,19 @@ impl DiffArgs {
             .clone()
             .or_else(|| files.set.clone())
             .filter(|set| !set.is_empty());
-        let set = named.unwrap_or_else(|| default_set_name(&self.file));
 
-        let pruning = match (self.prune, set.is_empty()) {
+        // The pipelines of two teams can check out their files at the same path.
+        let pruning = match (self.prune, &named) {
             (false, _) => Pruning::default(),
-            (true, false) => prune::plan(&files, &set, client).await?,
-            (true, true) => {
+            (true, Some(set)) => prune::plan(&files, set, client).await?,
+            (true, None) => {
                 return Err(usage(
-                    "--prune needs --set or the field `set` for input that is not a file",
+                    "--prune needs a named set: add --set NAME, or the field `set` in a file. If \
+                     the files were applied without a name, also add --adopt once",
                 ));
             }
         };
+        let set = named.unwrap_or_else(|| default_set_name(&self.file));
         Ok((files, set, pruning))
     }
 

@@ -122,6 +122,7 @@ pub(super) fn provider(
         config: given.config,
         credentials,
         refreshes,
+        extra_credentials: given.extra_credentials,
         allow_long_lived: given.allow_long_lived,
         renamed_from: given.renamed_from,
     });
@@ -243,7 +244,7 @@ pub(super) fn route(given: Route) -> Converted<v1::Resource> {
         url: given.url,
         protocol: given.protocol,
         headers: given.headers,
-        refuse_doubtful_credential: crate::common::prompt::is_interactive(),
+        refuse_doubtful_credential: true,
         ..Default::default()
     });
     Ok(v1::Resource {

@@ -224,8 +224,6 @@ pub struct ValueReader {
     stdin: Option<String>,
     /// The keys of the secrets that were typed on the command line.
     exposed: Vec<String>,
-    /// The keys of the secrets whose text is the name of a file.
-    paths: Vec<String>,
 }
 
 impl ValueReader {
@@ -240,6 +238,11 @@ impl ValueReader {
 
     /// Reads secrets, in order.
     pub fn secret(&mut self, given: &[KeyValue]) -> Result<BTreeMap<String, String>> {
+        if let Some(KeyValue { key, .. }) = given.iter().find(|given| given.resembles_file()) {
+            return Err(usage(format!(
+                "the value of {key} is the name of a file; to use its content, give {key}=@FILE"
+            )));
+        }
         self.record_exposed(given, |_| true);
         self.plain(given)
     }
@@ -250,23 +253,11 @@ impl ValueReader {
             .iter()
             .filter(|given| matches!(&given.source, ValueSource::Literal(v) if !given.is_path(v)))
             .filter(|given| is_secret(&given.key));
-        for given in exposed {
-            if given.resembles_file() {
-                self.paths.push(given.key.clone());
-            } else {
-                self.exposed.push(given.key.clone());
-            }
-        }
+        self.exposed.extend(exposed.map(|given| given.key.clone()));
     }
 
-    /// Warns once about secrets that others could see, and about each that looks like a path.
+    /// Warns once about secrets that others could see.
     pub fn warn(&self) {
-        for key in &self.paths {
-            note(&format!(
-                "warning: the value of {key} looks like the name of a file, but that text itself is \
-                 used; to use the file's content, give {key}=@FILE"
-            ));
-        }
         if let Some(key) = self.exposed.first() {
             note(&format!(
                 "warning: {} on the command line, where ps and the shell's history show it; give {key}=@FILE, {key}=- or {key}=env:NAME",

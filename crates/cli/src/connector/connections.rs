@@ -198,6 +198,7 @@ pub(super) async fn set_key(args: SetKeyArgs, client: &ClientContext) -> Result<
 pub(super) async fn disconnect(args: DisconnectArgs, client: &ClientContext) -> Result<ExitCode> {
     let UserArgs { connector, user } = args.of;
     args.consent
+        .for_deletion()
         .ask(&format!("the grant of user {user}"), client)?;
     if args.no_revoke {
         client.require_option("--no-revoke").await?;

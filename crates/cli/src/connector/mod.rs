@@ -188,7 +188,7 @@ impl ConnectorCommand {
                 consent,
             } => {
                 if delete_connections {
-                    consent.ask(
+                    consent.for_deletion().ask(
                         &format!("the grants of all users of {}", names.join(", ")),
                         client,
                     )?;

@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 use evermint_core::suggest;
-use evermint_process::exit::usage;
+use evermint_process::exit::{advised, usage};
 use evermint_process::stdio::note;
 
 use super::given::{GivenOptions, OPERATOR_CREDENTIALS, WORKLOAD_CREDENTIALS, exported_gateways};
@@ -245,12 +245,22 @@ impl ClientArgs {
             home.admin_token_file = None;
         }
 
+        // Scripts turn to another replica precisely when the exported one is down. A certificate
+        // from the exported CA has to do then.
+        let is_pinned = std::env::var_os("EVERMINT_TLS_CA").is_some()
+            && self.tls_ca == home.tls_ca
+            && self.gateway.iter().all(|url| url.starts_with("https://"));
         match membership::check(&home, self).await {
             Membership::Same(gateways) => self.gateway = gateways,
-            // Scripts turn to another replica precisely when the exported one is down.
-            Membership::Unknown => note(
-                "warning: the cluster at EVERMINT_GATEWAY cannot be asked whether --gateway is one of its replicas; the credentials in the environment are sent there anyway",
+            Membership::Unknown if is_pinned => note(
+                "warning: the cluster at EVERMINT_GATEWAY cannot be asked whether --gateway is one of its replicas; the credentials in the environment are used if its certificate is from EVERMINT_TLS_CA",
             ),
+            Membership::Unknown => {
+                return Err(advised(
+                    "the cluster at EVERMINT_GATEWAY cannot be asked whether --gateway is one of its replicas, so the credentials in the environment are not sent there",
+                    "list all replicas in EVERMINT_GATEWAY, separated by commas",
+                ));
+            }
             Membership::Foreign => {
                 refuse_workload_variables(given)?;
                 self.ignore_variables(&OPERATOR_CREDENTIALS, given);

@@ -170,7 +170,8 @@ fn report_keys(list: &v1::ListRefreshesResponse, findings: &mut CheckResults) {
     }
 }
 
-/// Reports the routes that have stopped, because one of their keys belongs to another server.
+/// Reports the routes that have stopped, because one of their keys belongs to another server, and
+/// the keys that may have a wrong host.
 async fn check_routes(workspaces: &ListArgs, client: &ClientContext, findings: &mut CheckResults) {
     // The list of refreshes needs the same role, and has reported a failure already.
     let providers = queries::providers(workspaces, client).await;
@@ -181,6 +182,15 @@ async fn check_routes(workspaces: &ListArgs, client: &ClientContext, findings: &
                 provider.workspace
             );
             findings.warning("routes", finding, problem);
+        }
+        for credential in &provider.credentials {
+            if !credential.destination_doubt.is_empty() {
+                let finding = format!(
+                    "{}/{} in workspace {} may reach the server of another key",
+                    provider.name, credential.key, provider.workspace
+                );
+                findings.warning("credentials", finding, &credential.destination_doubt);
+            }
         }
     }
 }

@@ -13,19 +13,23 @@ use evermint_process::duration::Time;
 use evermint_process::exit::{advised, usage};
 use evermint_process::stdio::note;
 use evermint_proto::v1;
+use tonic::Code;
 
 use crate::common::context::ClientContext;
 use crate::common::hints::{hint, note_destinations};
-use crate::common::prompt::is_interactive;
 use crate::common::release::require_current_replica;
 use crate::common::{DeleteArgs, PAGE, ReadArgs, all_pages, delete_all, queries};
+use crate::provider::own_server::host_of;
 use crate::provider::view::without_destination;
 
 const SET_EXAMPLES: &str = "\
 A request that names the model of a route uses that route; any other name goes to inference.local.
 
 The command checks the route with one small call from this machine, with the provider's live token and
-through HTTPS_PROXY if it is set. A failed check is a warning: the route is set anyway.
+through HTTPS_PROXY if it is set. If the API refuses that call, the route that the command has replaced is
+restored. Any other failed check is a warning.
+
+An existing route keeps its time limit and --limit-models, and its headers if it keeps its provider and host.
 
 Examples:
   evermint inference set --provider vertex --model gemini-3.8-flash
@@ -39,7 +43,7 @@ const DEFAULT_ROUTE: &str = "inference.local";
 
 #[derive(Debug, Subcommand)]
 pub enum InferenceCommand {
-    /// Create a route, or replace it. Sandboxes use it if its provider is attached to them.
+    /// Create a route, or change it. Sandboxes use it if its provider is attached to them.
     #[command(after_help = SET_EXAMPLES)]
     Set(InferenceSetArgs),
     /// Show a route.
@@ -85,13 +89,22 @@ pub struct InferenceSetArgs {
     /// credential of the provider.
     #[arg(long, value_name = "NAME: VALUE")]
     header: Vec<String>,
+    /// Remove the headers that the route has.
+    #[arg(long, conflicts_with = "header")]
+    no_headers: bool,
     /// Time limit of one call, in whole seconds; by default, the agent's --call-timeout applies.
     #[arg(long, value_name = "TIME")]
     timeout: Option<Time>,
+    /// Remove the route's own time limit.
+    #[arg(long, conflicts_with = "timeout")]
+    no_timeout: bool,
     /// Restrict sandboxes to the models in this provider's routes, even when they call its API
     /// directly with a placeholder.
     #[arg(long)]
     limit_models: bool,
+    /// Lift that restriction.
+    #[arg(long, conflicts_with = "limit_models")]
+    no_limit_models: bool,
     /// Skip the test call to the route's model.
     #[arg(long, alias = "no-verify", env = "EVERMINT_NO_CHECK", value_parser = FalseyValueParser::new())]
     no_check: bool,
@@ -114,27 +127,60 @@ impl InferenceCommand {
     }
 }
 
+impl InferenceSetArgs {
+    /// The request that replaces the route `old`, and keeps what the options do not mention.
+    fn request(&self, workspace: &str, old: v1::Route) -> Result<v1::SetRouteRequest> {
+        let url = self.url.clone().unwrap_or_default();
+
+        // A header can have a secret, which must not follow the route to another server.
+        let stays = old.provider == self.provider && host_of(&old.url) == host_of(&url);
+        let mut headers = parse_headers(&self.header)?;
+        if stays && headers.is_empty() && !self.no_headers {
+            headers = old.headers;
+        }
+
+        let timeout_secs = match self.timeout {
+            // Rounded up: 0 would mean no limit at all.
+            Some(timeout) => timeout.as_millis().div_ceil(1_000),
+            None if self.no_timeout => 0,
+            None => old.timeout_secs,
+        };
+        Ok(v1::SetRouteRequest {
+            workspace: workspace.to_owned(),
+            name: self.name.clone(),
+            provider: self.provider.clone(),
+            credential_key: self.credential_key.clone().unwrap_or_default(),
+            model: self.model.clone(),
+            timeout_secs,
+            limit_models: self.limit_models || (old.limit_models && !self.no_limit_models),
+            url,
+            protocol: self.protocol.clone().unwrap_or_default(),
+            headers,
+            refuse_doubtful_credential: true,
+        })
+    }
+}
+
 async fn set(args: InferenceSetArgs, client: &ClientContext) -> Result<()> {
     let authorities = args
         .upstream_ca
         .as_deref()
         .map(evermint_process::input::bundle)
         .transpose()?;
-    let (name, provider) = (args.name, args.provider);
-    let url = args.url.unwrap_or_default();
-    let request = v1::SetRouteRequest {
+    let (name, provider) = (args.name.clone(), args.provider.clone());
+    let url = args.url.clone().unwrap_or_default();
+    let lookup = v1::GetRouteRequest {
         workspace: client.workspace.clone(),
         name: name.clone(),
-        provider: provider.clone(),
-        credential_key: args.credential_key.unwrap_or_default(),
-        model: args.model,
-        // Rounded up: 0 would mean no limit at all.
-        timeout_secs: args.timeout.map_or(0, |t| t.as_millis().div_ceil(1_000)),
-        limit_models: args.limit_models,
-        url: url.clone(),
-        protocol: args.protocol.unwrap_or_default(),
-        headers: parse_headers(&args.header)?,
-        refuse_doubtful_credential: is_interactive(),
+        consistent: true,
+    };
+    let old = client.gateways.read_unless(Code::NotFound, lookup).await?;
+    let old = old.and_then(|found| found.route);
+
+    let request = args.request(&client.workspace, old.clone().unwrap_or_default())?;
+    let fallback = match old {
+        Some(old) if !args.no_check => route_check::fallback(old, client).await,
+        Some(_) | None => None,
     };
     if !request.url.is_empty() || !request.headers.is_empty() {
         require_current_replica(client, "--url and --header").await?;
@@ -184,7 +230,11 @@ async fn set(args: InferenceSetArgs, client: &ClientContext) -> Result<()> {
             return Ok(());
         }
         let authorities = authorities.unwrap_or_default();
-        return route_check::report(&name, &url, authorities.as_bytes(), client).await;
+        let fallback = fallback.filter(|old| {
+            let mut new = answer.route.iter();
+            new.any(|new| route_check::request_for(new.clone()) != *old)
+        });
+        return route_check::report(&name, &url, authorities.as_bytes(), fallback, client).await;
     }
     Ok(())
 }

@@ -216,10 +216,12 @@ impl IntegrateArgs {
             .ok_or_else(|| usage("a service takes --provider and --client-id"))
     }
 
-    /// Asks the cluster about the provider. With `--credential-key`, a failure is only a warning.
+    /// Asks the cluster about the provider. With `--credential-key`, a failure is only a warning,
+    /// unless OpenShell would get a real host without its rules.
     async fn api(&self, provider: &str, client: &ClientArgs) -> Result<ProviderApi> {
         let fetch = Box::pin(ProviderApi::fetch(provider, client));
-        if self.credential_key.is_none() {
+        let needs_rules = matches!(self.system, System::Openshell) && self.url.is_some();
+        if self.credential_key.is_none() || needs_rules {
             return fetch.await;
         }
         let problem = match tokio::time::timeout(ENDPOINTS_TIMEOUT, fetch).await {

@@ -8,7 +8,7 @@ use evermint_core::profile::Profile;
 use evermint_process::duration::Time;
 use evermint_process::exit::usage;
 use evermint_process::stdio::note;
-use evermint_proto::{Method, v1};
+use evermint_proto::v1;
 
 use crate::common::context::ClientContext;
 use crate::common::hints::{hint, note_destinations, warn, with_command_last};
@@ -17,7 +17,6 @@ use crate::common::prompt::ProgressLine;
 use crate::common::value::unique;
 use crate::profile;
 use crate::provider::minted::{omit_announced_routes, show_minted};
-use crate::provider::own_server::OwnServer;
 use crate::refresh::mint_outcome::{KNOWN_TOKEN, WAIT, warn_if_failing};
 
 /// Returns the static credentials from the command line, and new expiries of credentials whose
@@ -74,51 +73,14 @@ pub(crate) async fn find_profile(kind: &str, client: &ClientContext) -> Result<O
     }
 }
 
-/// Sends a request whose `settings` have a base URL from the environment. If the cluster refuses
-/// that URL, as it does with plain HTTP, the key is stored for the same server without it.
-async fn write_with_server<M: Method>(
-    mut request: M,
-    settings: fn(&mut M) -> &mut BTreeMap<String, String>,
-    server: &OwnServer,
-    client: &ClientContext,
-) -> Result<M::Response> {
-    let written = client
-        .gateways
-        .write_unless_invalid(request.clone(), &server.setting);
-    let problem = match written.await? {
-        Ok(response) => return Ok(response),
-        Err(invalid) => invalid.problem,
-    };
-
-    let config = settings(&mut request);
-    config.remove(&server.setting);
-    config.extend([server.as_server_of_key()]);
-    let response = client.gateways.write(request).await?;
-    note(&format!(
-        "warning: {} is stored for the server in {}, but no call goes there yet, because that URL \
-         {problem}. Afterwards, run {}",
-        server.key,
-        server.origin,
-        hint!("provider update NAME --from-existing")
-    ));
-    Ok(response)
-}
-
-/// Registers a provider, waits for its first tokens, and shows it with them. `server` is its base
-/// URL, if that comes from the environment.
+/// Registers a provider, waits for its first tokens, and shows it with them.
 pub(super) async fn register(
     request: v1::CreateProviderRequest,
-    server: Option<&OwnServer>,
     wait: Option<Time>,
     client: &ClientContext,
 ) -> Result<ExitCode> {
     let (name, wanted) = (request.name.clone(), request.labels.clone());
-    let writing = async {
-        match server {
-            Some(server) => write_with_server(request, |r| &mut r.config, server, client).await,
-            None => client.gateways.write(request).await,
-        }
-    };
+    let writing = client.gateways.write(request);
     let answer = ProgressLine::during(&format!("registering {name}"), writing).await?;
     labels::check_stored(answer.provider.as_ref().map(|p| &p.labels), &wanted)?;
 
@@ -157,30 +119,12 @@ pub(crate) async fn change(
     if answer.pending && has_edits && !is_tested {
         note("the other changes are pending until the new source has supplied its first value");
     }
-    show_change(answer, &wanted, &new_name, client).await
-}
 
-/// Like [`change`], for a key and its base URL from the environment.
-pub(super) async fn change_with_server(
-    request: v1::UpdateProviderRequest,
-    server: &OwnServer,
-    client: &ClientContext,
-) -> Result<ExitCode> {
-    let answer = write_with_server(request, |r| &mut r.config, server, client).await?;
-    show_change(answer, &BTreeMap::new(), "", client).await
-}
-
-async fn show_change(
-    answer: v1::UpdateProviderResponse,
-    wanted: &BTreeMap<String, String>,
-    new_name: &str,
-    client: &ClientContext,
-) -> Result<ExitCode> {
     // An older replica ignores fields that it does not know, so check what it stored. This is not
     // possible with new material, because the change may still be waiting for its mint.
     if answer.refreshes.is_empty() {
         let stored = answer.provider.as_ref();
-        labels::check_stored(stored.map(|p| &p.labels), wanted)?;
+        labels::check_stored(stored.map(|p| &p.labels), &wanted)?;
         if stored.is_some_and(|stored| !new_name.is_empty() && stored.name != new_name) {
             anyhow::bail!("the replica cannot rename providers; upgrade all replicas first");
         }

@@ -5,6 +5,7 @@ use anyhow::Result;
 use clap::Args;
 use evermint_core::mint::FailureKind;
 use evermint_core::strategy::Strategy;
+use evermint_process::exit::usage;
 use evermint_proto::v1;
 use tonic::Code;
 
@@ -20,20 +21,26 @@ pub struct ConsentArgs {
 }
 
 impl ConsentArgs {
-    /// Scripts are not asked.
-    fn asks(self) -> bool {
-        !self.yes && is_interactive()
+    /// For a command whose name says that it deletes. A script means that, and is not asked.
+    pub(crate) fn for_deletion(self) -> Self {
+        Self {
+            yes: self.yes || !is_interactive(),
+        }
     }
 
-    /// Asks before `grants` are deleted.
+    /// Asks before `grants` are deleted. Without a terminal, that needs `--yes`.
     pub(crate) fn ask(self, grants: &str, client: &ClientContext) -> Result<()> {
-        if self.asks() {
-            confirm(&format!(
-                "This deletes {grants} in the cluster at {}. Only a new login brings a grant back. Continue?",
-                client.gateways.cluster()
-            ))?;
+        if self.yes {
+            return Ok(());
         }
-        Ok(())
+        let effect = format!(
+            "deletes {grants} in the cluster at {}. Only a new login brings a grant back",
+            client.gateways.cluster()
+        );
+        if !is_interactive() {
+            return Err(usage(format!("this {effect}; to go on, add --yes")));
+        }
+        confirm(&format!("This {effect}. Continue?"))
     }
 
     /// Asks for each of these providers that has a grant: in the credential `key`, or in any if
@@ -44,7 +51,7 @@ impl ConsentArgs {
         key: &str,
         client: &ClientContext,
     ) -> Result<()> {
-        if !self.asks() {
+        if self.yes {
             return Ok(());
         }
 

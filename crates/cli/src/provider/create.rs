@@ -73,16 +73,21 @@ pub struct ProviderCreateArgs {
     #[arg(long, value_name = "KEY=VALUE")]
     config: Vec<KeyValue>,
     /// A credential (repeatable): KEY=@FILE, KEY=- (standard input, once), KEY=env:NAME, or KEY
-    /// alone for the variable of that name. A key file, client secret or refresh token that the
-    /// type knows stays in the cluster and mints the tokens that sandboxes get; other values are
-    /// served unchanged. KEY=VALUE works too, but is visible in the shell's history and in `ps`.
+    /// alone for the variable of that name. KEY is a name that the type declares. A key file,
+    /// client secret or refresh token stays in the cluster and mints the tokens that sandboxes get.
+    /// KEY=VALUE works too, but is visible in the shell's history and in `ps`.
     #[arg(long, value_name = "KEY=SOURCE")]
     credential: Vec<KeyValue>,
+    /// A further static credential, whose name the type does not declare (repeatable). It has the
+    /// same forms as --credential.
+    #[arg(long, value_name = "KEY=SOURCE")]
+    add_credential: Vec<KeyValue>,
     /// Expiry of a static credential (repeatable): 2026-07-16T00:00:00Z, milliseconds since 1970,
     /// or +1h; `KEY=never` for none. After it, the credential is no longer served.
     #[arg(long, value_parser = end, value_name = "KEY=TIME", alias = "expires-at")]
     credential_expires_at: Vec<(String, u64)>,
-    /// Serve a private key, client secret or refresh token to sandboxes unchanged.
+    /// Serve a private key, client secret or refresh token to sandboxes unchanged, or a text that
+    /// does not look like a key.
     #[arg(long)]
     allow_long_lived: bool,
     /// A label, by which lists and clients select providers (repeatable).
@@ -154,7 +159,7 @@ impl MintArgs {
 
 pub(super) async fn create(args: ProviderCreateArgs, client: &ClientContext) -> Result<ExitCode> {
     let mut reader = ValueReader::default();
-    let given = reader.secret(&args.credential)?;
+    let given = reader.secret(&[&args.credential[..], &args.add_credential].concat())?;
     let config = reader.plain(&args.config)?;
     let found = if args.key_command.is_given() {
         from_command(&args, &given, &config, client).await?
@@ -199,6 +204,7 @@ pub(super) async fn create(args: ProviderCreateArgs, client: &ClientContext) -> 
         config,
         credentials,
         refresh,
+        extra_credentials: Vec::from_iter(args.add_credential.into_iter().map(|given| given.key)),
         allow_long_lived: args.allow_long_lived,
         // Each run may ask the user to unlock a password manager.
         skip_check: args.mint.no_wait || args.key_command.is_tried(),
@@ -206,7 +212,7 @@ pub(super) async fn create(args: ProviderCreateArgs, client: &ClientContext) -> 
     };
     let wait = (!args.mint.no_wait).then_some(args.mint.wait);
     let name = request.name.clone();
-    let code = register(request, found.base_url.as_ref(), wait, client).await?;
+    let code = register(request, wait, client).await?;
     missing.warn(&name);
     Ok(code)
 }

@@ -9,6 +9,7 @@ use evermint_core::id::CredentialKey;
 use evermint_core::profile::google_file::{self, GoogleFileType};
 use evermint_core::profile::{Auth, DiscoveryFile, Profile, ProfileCredential};
 use evermint_core::strategy::Strategy;
+use evermint_environment::aws::ini_section;
 use evermint_process::exit::{advised, usage};
 use serde_json::Value;
 
@@ -396,23 +397,6 @@ fn parse_google_file(path: &Path, text: &str) -> Result<DiscoveredGrant> {
         },
         origin,
     })
-}
-
-/// Returns the settings in a section of an AWS configuration file.
-fn ini_section(text: &str, section: &str) -> BTreeMap<String, String> {
-    let mut inside = false;
-    let mut settings = BTreeMap::new();
-    for line in text.lines().map(str::trim) {
-        if let Some(name) = line.strip_prefix('[').and_then(|l| l.strip_suffix(']')) {
-            inside = name.trim() == section;
-        } else if let Some((name, value)) = line.split_once('=')
-            && inside
-            && !line.starts_with(['#', ';'])
-        {
-            settings.insert(name.trim().to_owned(), value.trim().to_owned());
-        }
-    }
-    settings
 }
 
 #[cfg(test)]

@@ -18,7 +18,9 @@ use super::own_server::{self, OwnServer};
 use super::restrictions::Restrictions;
 use crate::common::context::ClientContext;
 use crate::common::hints::{hint, note_detail};
-use crate::common::prompt::is_interactive;
+
+/// The settings that say where in a cloud calls go, under a name that each profile has for them.
+const PLACES: [&str; 3] = ["project_id", "quota_project_id", "region"];
 
 /// What a provider gets from this machine.
 #[derive(Default)]
@@ -74,12 +76,19 @@ impl Search<'_> {
             }
         }
 
-        let server =
-            own_server::take_enterprise_token(&LocalHost, self.profile, self.settings, &mut found)
-                .or_else(|| own_server::of_variables(&LocalHost, self.profile, &found));
+        let mut server =
+            own_server::take_enterprise_token(&LocalHost, self.profile, self.settings, &mut found);
+        if server.is_none() {
+            let given = self.is_new.then_some(self.settings);
+            server = own_server::of_variables(&LocalHost, self.profile, &found, given)?;
+        }
         let mut base_url = None;
         if let Some(server) = server {
-            let settings = self.rival_settings(&server, client).await;
+            // A stored `server.KEY` leads no calls anywhere, so it does not replace a base URL.
+            let mut settings = self.settings.clone();
+            if !self.is_new && self.profile.is_base_url(&server.setting) {
+                settings.remove(&format!("{SERVER_PREFIX}{}", server.key));
+            }
             if let Some((setting, value)) =
                 setting_for(server.clone(), self.profile, &settings, self.is_new)?
             {
@@ -93,38 +102,20 @@ impl Search<'_> {
             self.check_stored_server(&found)?;
         }
 
-        let existing = self.choose_source(&found, client).await?;
+        let mut existing = self.choose_source(&found, client).await?;
+
+        // A place that is only copied from this machine gives way to a program's own choice.
+        for key in &self.profile.config {
+            if PLACES.iter().any(|name| key.is_called(name))
+                && let Some(value) = existing.config.get(&key.name).cloned()
+            {
+                existing.config.insert(key.default_mark(), value);
+            }
+        }
         Ok(Existing {
             base_url,
             ..existing
         })
-    }
-
-    /// The settings that can take the place of `server`. A stored `server.KEY` leads no calls
-    /// anywhere, so it does not replace a base URL, unless another key would follow that URL.
-    async fn rival_settings(
-        &self,
-        server: &OwnServer,
-        client: &ClientContext,
-    ) -> BTreeMap<String, String> {
-        let setting = |key: &str| format!("{SERVER_PREFIX}{key}");
-        let mut settings = self.settings.clone();
-        if self.is_new
-            || !self.profile.is_base_url(&server.setting)
-            || !settings.contains_key(&setting(&server.key))
-        {
-            return settings;
-        }
-
-        // An update does not need the scope `inference:read`. Without the routes, a key in a header
-        // counts as one that would follow.
-        let mut routes = crate::inference::all(client).await.unwrap_or_default();
-        routes.retain(|route| route.provider == self.name);
-        let mut keys = self.credentials.iter().map(|credential| &credential.key);
-        if keys.all(|key| settings.contains_key(&setting(key)) || is_header_key(key, &routes)) {
-            settings.remove(&setting(&server.key));
-        }
-        settings
     }
 
     /// Takes what was `found`, or else the login of a cloud's tool.
@@ -158,6 +149,12 @@ impl Search<'_> {
                 }
                 Ok(existing)
             }
+            (_, None) if google_login_file(found).is_some() => Err(advised(
+                "this machine has only a person's login of gcloud, and everybody who can use the \
+                 provider in this cluster would act as that person",
+                "use --from-service-account FILE or --identity; to share the login, replace \
+                 --from-existing with --from-gcloud-adc",
+            )),
             _ if !found.is_empty() => self.copy(found),
             (Some(source), None) => Err(advised(
                 format!(
@@ -237,8 +234,7 @@ impl Search<'_> {
         }
     }
 
-    /// A key without a variable for its server may be the vendor's. But a script may also have named
-    /// the provider's server only once, so only a person is stopped.
+    /// Refuses a key without a variable for the provider's own server, because it may be the vendor's.
     fn check_stored_server(&self, found: &Discovered) -> Result<()> {
         let Some((server, variable)) =
             own_server::unconfirmed(self.profile, self.settings, self.credentials, found)
@@ -249,14 +245,10 @@ impl Search<'_> {
             "the provider sends its key to {server}, but ${variable} is not set, so \
              the key in the environment may be the vendor's"
         );
-        if is_interactive() {
-            return Err(advised(
-                problem,
-                format!("set {variable} to the key's server"),
-            ));
-        }
-        note(&format!("warning: {problem}"));
-        Ok(())
+        Err(advised(
+            problem,
+            format!("set {variable} to the key's server, or give the key with --credential"),
+        ))
     }
 
     /// Refuses the login of a tool if it would lift a restriction.
@@ -334,16 +326,6 @@ impl Search<'_> {
         settings.report(self.profile, &used);
         added
     }
-}
-
-/// Whether only the headers of routes with their own URL send a key, which then ignores a base URL.
-fn is_header_key(key: &str, routes: &[v1::Route]) -> bool {
-    let reference = format!("{{{key}}}");
-    let in_header = |route: &&v1::Route| route.headers.values().any(|v| v.ends_with(&reference));
-    let own = Vec::from_iter(routes.iter().filter(in_header));
-
-    let is_token = routes.iter().any(|r| r.effective_credential_key == key);
-    !is_token && !own.is_empty() && own.iter().all(|route| !route.url.is_empty())
 }
 
 /// The setting with which a provider gets the `server` of a key that was found. The settings on the

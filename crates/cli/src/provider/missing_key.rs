@@ -1,7 +1,4 @@
 //! Handles a `provider create` that names no key, although its type needs one.
-//!
-//! A program with such a provider gets no placeholder, and would silently use the real key from its
-//! user's shell.
 
 use std::collections::BTreeMap;
 
@@ -60,8 +57,8 @@ impl MissingKeys {
     pub(super) fn warn(&self, name: &str) {
         for key in &self.0 {
             note(&format!(
-                "warning: provider {name} has no {key}, so programs get no placeholder for it, and \
-                 keep any real key that their shell has; add it with {}",
+                "warning: provider {name} has no {key}, so its programs get none, not even that of \
+                 their shell; add it with {}",
                 hint!("provider update {} --credential {}=@FILE", name, key)
             ));
         }

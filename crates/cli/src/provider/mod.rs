@@ -11,7 +11,7 @@ mod key_command;
 pub mod login;
 pub mod minted;
 pub(crate) mod missing_key;
-mod own_server;
+pub(crate) mod own_server;
 mod restrictions;
 pub(crate) mod saved_command;
 mod update;
@@ -137,7 +137,11 @@ async fn delete(
     cleanup: CleanupArgs,
     client: &ClientContext,
 ) -> Result<ExitCode> {
-    cleanup.consent.ask_for(&names, "", client).await?;
+    cleanup
+        .consent
+        .for_deletion()
+        .ask_for(&names, "", client)
+        .await?;
     let request = |name| v1::DeleteProviderRequest {
         workspace: client.workspace.clone(),
         name,

@@ -3,10 +3,12 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use anyhow::Result;
 use evermint_core::destinations::SERVER_PREFIX;
 use evermint_core::profile::Profile;
 use evermint_core::profile::binding::Binding;
 use evermint_core::profile::pasted_url::is_version;
+use evermint_process::exit::advised;
 use evermint_proto::v1;
 
 use super::discover::{Discovered, SearchedHost};
@@ -15,7 +17,7 @@ use super::discover::{Discovered, SearchedHost};
 struct Convention {
     /// The variables of the key.
     keys: &'static [&'static str],
-    /// The variables of its server. The first that is set counts.
+    /// The variables of its server. Those that are set have to agree.
     servers: &'static [&'static str],
     form: Form,
 }
@@ -44,10 +46,6 @@ const HUGGING_FACE: &[&str] = &["huggingface.co", "huggingface.cloud", "hf.co"];
 const HUGGING_FACE_KEYS: &[&str] = &["HF_TOKEN", "HUGGING_FACE_HUB_TOKEN"];
 const BEDROCK_KEYS: &[&str] = &["AWS_BEARER_TOKEN_BEDROCK"];
 const AWS: &[&str] = &["amazonaws.com", "api.aws", "amazonaws.com.cn"];
-
-/// The variable that replaces the endpoints of all of AWS's services, and the one that turns it off.
-const AWS_ENDPOINT: &str = "AWS_ENDPOINT_URL";
-const AWS_IGNORES_ENDPOINTS: &str = "AWS_IGNORE_CONFIGURED_ENDPOINT_URLS";
 
 /// The first name is that of the vendor's SDK or tool. The others are those of its further SDKs and
 /// CI jobs, and of LiteLLM, LangChain and Semantic Kernel.
@@ -80,7 +78,7 @@ const CONVENTIONS: &[Convention] = &[
     },
     Convention {
         keys: BEDROCK_KEYS,
-        servers: &["AWS_BEDROCK_BASE_URL", "AWS_BEDROCK_RUNTIME_ENDPOINT", "BEDROCK_API_BASE", AWS_ENDPOINT],
+        servers: &["AWS_BEDROCK_BASE_URL", "AWS_BEDROCK_RUNTIME_ENDPOINT", "BEDROCK_API_BASE"],
         form: Form::Gateway(AWS),
     },
     Convention { keys: BEDROCK_KEYS, servers: &["ANTHROPIC_BEDROCK_MANTLE_BASE_URL", "BEDROCK_MANTLE_API_BASE"], form: Form::ServerOfKey(AWS) },
@@ -95,16 +93,13 @@ const CONVENTIONS: &[Convention] = &[
     Convention { keys: GITHUB_KEYS, servers: &["GITHUB_SERVER_URL", GITHUB_HOST, "GITHUB_API_URL"], form: Form::Host(GITHUB_HOST, GITHUB) },
 ];
 
-/// In its mode for Vertex AI, Google's SDK sends a key of the Gemini API to another base URL. That
-/// server has other paths than the Gemini API, so it cannot be the provider's base URL.
-const VERTEX_MODE: Convention = Convention {
-    keys: GEMINI_KEYS,
-    servers: &["GOOGLE_VERTEX_BASE_URL"],
-    form: Form::ServerOfKey(&["googleapis.com"]),
-};
-
-/// The variables that select that mode. The first that is set counts.
-const VERTEX_SWITCHES: [&str; 2] = ["GOOGLE_GENAI_USE_ENTERPRISE", "GOOGLE_GENAI_USE_VERTEXAI"];
+/// The variables that only some tools apply to a key, or that also serve other services. If one of
+/// them has a server that is not the vendor's, the operator has to say whose the key is.
+#[rustfmt::skip]
+const GENERAL: &[Convention] = &[
+    Convention { keys: BEDROCK_KEYS, servers: &["AWS_ENDPOINT_URL"], form: Form::Gateway(AWS) },
+    Convention { keys: GEMINI_KEYS, servers: &["GOOGLE_VERTEX_BASE_URL"], form: Form::ServerOfKey(&["googleapis.com"]) },
+];
 
 /// A setting that names the server of a key that was found.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -141,17 +136,6 @@ impl OwnServer {
         format!("{url}{CHAT}")
     }
 
-    /// The setting `server.KEY` for the same server. It says where this key belongs, but leads no
-    /// calls and no other key there.
-    pub(super) fn as_server_of_key(&self) -> (String, String) {
-        let is_plain = self.value.starts_with("http://");
-        let scheme = if is_plain { "http" } else { "https" };
-        (
-            format!("{SERVER_PREFIX}{}", self.key),
-            format!("{scheme}://{}", host_of(&self.value)),
-        )
-    }
-
     /// Whether one of `settings` names a server in the place of this one.
     pub(super) fn rival<'s>(
         &self,
@@ -169,44 +153,78 @@ impl OwnServer {
     }
 }
 
-/// The server of the keys that were `found` in the environment. `None` means the vendor.
+/// The server of the keys that were `found` in the environment. `None` means the vendor. `given`
+/// are the settings on the command line of a new provider.
+///
+/// # Errors
+/// If the variables leave the server open, and no setting names it.
 pub(super) fn of_variables(
     machine: &dyn SearchedHost,
     profile: &Profile,
     found: &Discovered,
-) -> Option<OwnServer> {
+    given: Option<&BTreeMap<String, String>>,
+) -> Result<Option<OwnServer>> {
     if !found.has_variables {
-        return None;
+        return Ok(None);
     }
-    let ignores_endpoints = machine.variable(AWS_IGNORES_ENDPOINTS);
-    let ignores_endpoints = ignores_endpoints.is_some_and(|text| text.eq_ignore_ascii_case("true"));
 
-    let switch = VERTEX_SWITCHES
-        .iter()
-        .find_map(|name| machine.variable(name));
-    let uses_vertex = switch.is_some_and(|text| text == "1" || text.eq_ignore_ascii_case("true"));
-    let vertex_mode = uses_vertex.then_some(&VERTEX_MODE);
+    // Each variable that is set, with its server.
+    let read = |convention: &Convention| {
+        let key = (convention.keys.iter()).find(|key| found.values.contains_key(**key));
+        Vec::from_iter(convention.servers.iter().filter_map(|variable| {
+            let url = machine.variable(variable)?;
+            let server = stored_form(profile, convention.form, key?, url.trim(), variable);
+            Some((*variable, server))
+        }))
+    };
+    let is_open = |server: &OwnServer| given.is_none_or(|all| server.rival(profile, all).is_none());
 
-    let mut conventions = vertex_mode.into_iter().chain(CONVENTIONS);
-    let by_convention = conventions.find_map(|convention| {
-        let key = convention
-            .keys
-            .iter()
-            .find(|key| found.values.contains_key(**key))?;
-        let servers = convention.servers.iter();
-        let mut servers = servers.filter(|name| !(ignores_endpoints && **name == AWS_ENDPOINT));
-        let (variable, url) = servers.find_map(|name| Some((name, machine.variable(name)?)))?;
-        stored_form(profile, convention.form, key, url.trim(), variable)
-    });
+    let own = Vec::from_iter(CONVENTIONS.iter().flat_map(read));
+    let by_convention = own.iter().find_map(|(_, server)| server.clone());
+    if let Some(server) = by_convention.as_ref().filter(|server| is_open(server)) {
+        let host = Some(host_of(&server.value));
+        let mut all = own.iter();
+        let other =
+            all.find(|(_, other)| other.as_ref().map(|other| host_of(&other.value)) != host);
+        if let Some((other, _)) = other {
+            let (origin, key) = (&server.origin, &server.key);
+            return Err(advised(
+                format!("{origin} and ${other} name different servers for {key}"),
+                format!(
+                    "put `env -u {other}` or `env -u {}` before the command, to leave out the wrong one",
+                    origin.trim_start_matches('$')
+                ),
+            ));
+        }
+    }
+
+    let mut general = GENERAL.iter().flat_map(read);
+    if own.is_empty()
+        && let Some((variable, Some(server))) = general.find(|(_, at)| at.iter().any(is_open))
+    {
+        let OwnServer { key, setting, .. } = &server;
+        let option = format!("--config {setting}=\"${variable}\"");
+        let step = match given {
+            Some(_) => format!("add {option}"),
+            None => format!("replace --from-existing with --credential {key} {option}"),
+        };
+        return Err(advised(
+            format!("${variable} is set, but may be meant for another service than that of {key}"),
+            format!(
+                "if the key is for that server, {step}; if it is the vendor's, put `env -u \
+                 {variable}` before the command"
+            ),
+        ));
+    }
 
     // gh uses these variables for GHE.com too, but has others for an Enterprise Server.
     let has_github_key = GITHUB_KEYS
         .iter()
         .any(|key| found.values.contains_key(*key));
-    by_convention.or_else(|| {
+    Ok(by_convention.or_else(|| {
         let host = machine.variable("GH_HOST").filter(|_| has_github_key)?;
         github_server(profile, &host, "GH_HOST").filter(|server| server.value.ends_with(".ghe.com"))
-    })
+    }))
 }
 
 /// The place to which a provider sends a key from the environment, if that is not the vendor, and the
@@ -383,7 +401,7 @@ fn only_login_of_gh(
 }
 
 /// The host of a URL or of a bare host, in lower case and with its port.
-pub(super) fn host_of(url: &str) -> String {
+pub(crate) fn host_of(url: &str) -> String {
     let rest = url.split_once("://").map_or(url, |(_, rest)| rest);
     let authority = rest.split('/').next().unwrap_or_default();
     let host = authority.rsplit('@').next().unwrap_or_default();

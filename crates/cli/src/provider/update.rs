@@ -41,13 +41,17 @@ pub struct ProviderUpdateArgs {
     /// A setting to add or replace (repeatable): KEY=VALUE, or a source as for --credential.
     #[arg(long, value_name = "KEY=VALUE")]
     config: Vec<KeyValue>,
-    /// A setting to delete (repeatable).
+    /// A setting or material to delete (repeatable); `scopes` returns to those of the type.
     #[arg(long = "remove-config", alias = "delete-config", value_name = "KEY")]
     delete_config: Vec<String>,
-    /// A credential to add or replace (repeatable), as for `provider create`: a new key file or
-    /// client secret replaces the one that mints.
+    /// A credential to replace, or one of the type to add (repeatable), as for `provider create`.
+    /// A new key file or client secret replaces the one that mints.
     #[arg(long, value_name = "KEY=SOURCE")]
     credential: Vec<KeyValue>,
+    /// A further static credential, whose name the type does not declare (repeatable). It has the
+    /// same forms as --credential.
+    #[arg(long, value_name = "KEY=SOURCE")]
+    add_credential: Vec<KeyValue>,
     /// A static credential to delete (repeatable).
     #[arg(
         long = "remove-credential",
@@ -59,7 +63,8 @@ pub struct ProviderUpdateArgs {
     /// it.
     #[arg(long, value_parser = end, value_name = "KEY=TIME", alias = "expires-at")]
     credential_expires_at: Vec<(String, u64)>,
-    /// Serve a private key, client secret or refresh token to sandboxes unchanged.
+    /// Serve a private key, client secret or refresh token to sandboxes unchanged, or a text that
+    /// does not look like a key.
     #[arg(long)]
     allow_long_lived: bool,
     /// A label to add or replace (repeatable).
@@ -84,10 +89,14 @@ pub struct ProviderUpdateArgs {
     /// The credential that the command prints, if the provider has several or gets another.
     #[arg(long, value_name = "KEY", requires = "key_command")]
     credential_key: Option<String>,
+
+    #[command(flatten)]
+    consent: ConsentArgs,
 }
 
 /// The options that cannot be part of the same change as `--from-existing` or a command.
-const OTHER_SOURCES: [&str; 4] = ["credential", "credential_expires_at", "google", "identity"];
+#[rustfmt::skip]
+const OTHER_SOURCES: [&str; 5] = ["add_credential", "credential", "credential_expires_at", "google", "identity"];
 
 /// The further options that `--from-existing` excludes.
 #[rustfmt::skip]
@@ -104,7 +113,7 @@ pub(super) async fn update(args: ProviderUpdateArgs, client: &ClientContext) -> 
     config.extend(found.config);
 
     let mut values = found.credentials;
-    values.extend(reader.secret(&args.credential)?);
+    values.extend(reader.secret(&[&args.credential[..], &args.add_credential].concat())?);
     if let Some(identity) = args.identity {
         client.require_option("--identity").await?;
         config.insert(IDENTITY.to_owned(), identity);
@@ -121,6 +130,7 @@ pub(super) async fn update(args: ProviderUpdateArgs, client: &ClientContext) -> 
         credentials,
         delete_credentials: args.delete_credential,
         expires_at_ms,
+        extra_credentials: Vec::from_iter(args.add_credential.into_iter().map(|given| given.key)),
         allow_long_lived: args.allow_long_lived,
         skip_check: false,
         labels: unique(args.label)?,
@@ -135,6 +145,13 @@ pub(super) async fn update(args: ProviderUpdateArgs, client: &ClientContext) -> 
         + request.labels.len()
         + request.delete_labels.len()
         + request.expires_at_ms.len();
+    if let Some(refresh) = &found.refresh {
+        let provider = std::slice::from_ref(&request.name);
+        (args
+            .consent
+            .ask_for(provider, &refresh.credential_key, client))
+        .await?;
+    }
     match found.refresh {
         Some(refresh) if changes == 0 && request.expected_version.is_none() => {
             switch_to_command(request.name, refresh, client).await
@@ -147,15 +164,11 @@ pub(super) async fn update(args: ProviderUpdateArgs, client: &ClientContext) -> 
                 "a command together with other changes",
             )
             .await?;
-            ask_for_grant(&request.name, &refresh, client).await?;
             let refresh = Some(refresh);
             change(v1::UpdateProviderRequest { refresh, ..request }, client).await
         }
         None if changes == 0 => Err(usage("nothing to change: give --config, --credential, …")),
-        None => match found.base_url {
-            Some(server) => calls::change_with_server(request, &server, client).await,
-            None => change(request, client).await,
-        },
+        None => change(request, client).await,
     }
 }
 
@@ -248,26 +261,28 @@ async fn find_on_this_machine(
             found.config.clear();
         }
 
-        if let Some(server) = found.base_url.clone() {
+        if let Some(server) = found.base_url.take() {
             let url = found.config[&server.setting].clone();
             let own_setting = format!("{SERVER_PREFIX}{}", server.key);
-            let mut others = provider.credentials.iter().map(|c| &c.key);
-            let is_added = profile.credential_for(&server.key.parse()?).is_some()
-                && !provider.credentials.is_empty()
-                && others.all(|key| *key != server.key);
+            let has_own_setting = provider.config.contains_key(&own_setting);
+            let (own, others): (Vec<_>, Vec<_>) =
+                (provider.credentials.iter()).partition(|c| c.key == server.key);
+            let is_added = own.is_empty()
+                && !others.is_empty()
+                && profile.credential_for(&server.key.parse()?).is_some();
 
-            // A base URL would take the provider's present keys along to the server of a further one.
-            let stored_url = provider.config.get(&server.setting);
-            if is_added && stored_url != Some(&url) {
+            // A new base URL would stop the routes of the other keys.
+            let has_used_others = others.iter().any(|c| !c.destinations.is_empty());
+            if (is_added || (has_own_setting && has_used_others))
+                && provider.config.get(&server.setting) != Some(&url)
+            {
                 found.config.remove(&server.setting);
-                found.base_url = None;
             }
 
             // A base URL alone does not say which of several keys it is for.
-            let has_several = is_added || provider.credentials.len() > 1;
-            let is_credential = found.credentials.contains_key(&server.key)
-                && (is_added || provider.credentials.iter().any(|c| c.key == server.key));
-            if is_credential && (has_several || provider.config.contains_key(&own_setting)) {
+            let is_credential =
+                found.credentials.contains_key(&server.key) && (is_added || !own.is_empty());
+            if is_credential && (has_own_setting || !others.is_empty()) {
                 found.config.insert(own_setting, url);
             }
         }
@@ -297,8 +312,6 @@ async fn switch_to_command(
     refresh: v1::ConfigureRefreshRequest,
     client: &ClientContext,
 ) -> Result<ExitCode> {
-    ask_for_grant(&name, &refresh, client).await?;
-
     let request = v1::ConfigureRefreshRequest {
         workspace: client.workspace.clone(),
         provider: name.clone(),
@@ -321,17 +334,6 @@ async fn switch_to_command(
         client,
     )
     .await
-}
-
-/// Asks before a command replaces a grant.
-async fn ask_for_grant(
-    name: &str,
-    refresh: &v1::ConfigureRefreshRequest,
-    client: &ClientContext,
-) -> Result<()> {
-    ConsentArgs { yes: false }
-        .ask_for(&[name.to_owned()], &refresh.credential_key, client)
-        .await
 }
 
 pub(super) async fn rename(

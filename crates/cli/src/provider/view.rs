@@ -1,7 +1,7 @@
 //! The output of `evermint provider`: a table row per provider, and the details of one with its
 //! credentials.
 
-use evermint_core::destinations::{ALLOW_VENDOR_HOSTS, SERVER_PREFIX};
+use evermint_core::profile::DEFAULT_MARK;
 use evermint_proto::v1;
 use evermint_report::page::{Cell, Page, Row, Tone, absolute};
 use evermint_report::words::{name, verdict_cell};
@@ -42,17 +42,9 @@ pub(crate) fn without_destination(provider: &str, key: &str) -> String {
     )
 }
 
-/// Whether a setting keeps a credential from its vendor's hosts, and no route leads elsewhere.
-fn is_withheld(provider: &v1::Provider, credential: &v1::Credential) -> bool {
-    let has_setting = |name: &str| provider.config.contains_key(name);
-    credential.destinations.is_empty()
-        && (has_setting(&format!("{SERVER_PREFIX}{}", credential.key))
-            || has_setting(ALLOW_VENDOR_HOSTS))
-}
-
 fn destinations(provider: &v1::Provider, credential: &v1::Credential) -> Vec<String> {
     let mut lines = Vec::new();
-    if is_withheld(provider, credential) {
+    if credential.withheld {
         lines.push(without_destination(&provider.name, &credential.key));
     }
     if !credential.destinations.is_empty() {
@@ -107,6 +99,7 @@ fn render_summary(provider: &v1::Provider, page: &mut Page) {
         let settings = provider
             .config
             .iter()
+            .filter(|(key, _)| !key.starts_with(DEFAULT_MARK))
             .map(|(key, value)| format!("{key}={value}"));
         page.summary(format!("settings: {}", Vec::from_iter(settings).join(", ")));
     }
@@ -118,7 +111,7 @@ fn render_summary(provider: &v1::Provider, page: &mut Page) {
     }
 
     for credential in &provider.credentials {
-        if is_withheld(provider, credential) {
+        if credential.withheld {
             page.summary(without_destination(&provider.name, &credential.key));
         } else {
             page.summary(providers::summary(credential, page));
@@ -136,7 +129,11 @@ fn render_details(provider: &v1::Provider, page: &mut Page) {
         ("created", absolute(provider.created_at_ms).into()),
     ];
     for (key, value) in &provider.config {
-        fields.push(("config", format!("{key}={value}").into()));
+        let is_default = provider.config.get(&format!("{DEFAULT_MARK}{key}")) == Some(value);
+        let remark = if is_default { " (default)" } else { "" };
+        if !key.starts_with(DEFAULT_MARK) {
+            fields.push(("config", format!("{key}={value}{remark}").into()));
+        }
     }
     if !provider.labels.is_empty() {
         fields.push(("labels", labels::shown(&provider.labels).into()));
@@ -182,6 +179,8 @@ mod tests {
                 outputs: Vec::new(),
                 route_only_destinations: Vec::new(),
                 refusal: None,
+                destination_doubt: String::new(),
+                withheld: false,
                 destinations: vec!["aiplatform.googleapis.com:443".into()],
             }],
             version: 3,

@@ -534,6 +534,7 @@ async fn delete(args: RefreshDeleteArgs, client: &ClientContext) -> Result<ExitC
     let provider = std::slice::from_ref(&args.provider);
     args.cleanup
         .consent
+        .for_deletion()
         .ask_for(provider, &args.credential_key, client)
         .await?;
     let request = |_| v1::DeleteRefreshRequest {

@@ -136,7 +136,9 @@ pub(crate) fn settings(profile: Option<&Profile>, stored: &BTreeMap<String, Stri
             .rare(!is_required && known.is_none())
     });
     let others = stored.iter();
-    let others = others.filter(|(name, _)| !keys.iter().any(|key| key.is_called(name)));
+    let others = others.filter(|(name, _)| {
+        !(keys.iter()).any(|key| key.is_called(name) || key.default_mark() == **name)
+    });
     let others = others.map(|(name, value)| stored_value(format!("config.{name}"), name, value));
     declared.chain(others).collect()
 }

@@ -116,3 +116,46 @@ impl Credential {
             && has_run
     }
 }
+
+/// Why a text cannot be an API key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NoKey {
+    /// It is empty, or what `jq -r` and scripts print for a field that does not exist.
+    Missing,
+    /// No server accepts such a long header.
+    TooLong,
+    /// It begins like JSON, XML or a quotation.
+    Structured,
+    /// It has a line break.
+    SeveralLines,
+    /// It has a space or a character outside of ASCII, or consists only of signs.
+    NotOneWord,
+}
+
+/// Checks that a text can be a key for a header, and is no message, document or missing field.
+///
+/// # Errors
+/// If it cannot be one.
+pub fn check_key(key: &str) -> Result<(), NoKey> {
+    const BYTES_MAX: usize = 16 << 10;
+    const MISSING: [&str; 5] = ["null", "none", "nil", "undefined", "n/a"];
+
+    if key.is_empty() || MISSING.iter().any(|word| key.eq_ignore_ascii_case(word)) {
+        return Err(NoKey::Missing);
+    }
+    if key.len() > BYTES_MAX {
+        return Err(NoKey::TooLong);
+    }
+    if key.starts_with(['{', '[', '<', '"', '\'']) {
+        return Err(NoKey::Structured);
+    }
+    if key.contains('\n') {
+        return Err(NoKey::SeveralLines);
+    }
+    if !key.bytes().all(|byte| byte.is_ascii_graphic())
+        || !key.bytes().any(|byte| byte.is_ascii_alphanumeric())
+    {
+        return Err(NoKey::NotOneWord);
+    }
+    Ok(())
+}

@@ -6,7 +6,6 @@ use crate::test_env::{CommandResult, TestEnv};
 
 const GATEWAY: &str = "https://llm.corp.example/v1";
 const AT_GATEWAY: &str = "llm.corp.example:443/v1/**";
-const VENDOR: &str = "api.openai.com:443";
 
 fn run(env: &TestEnv, line: &str) -> CommandResult {
     env.run(&Vec::from_iter(line.split(' ')))
@@ -99,7 +98,7 @@ async fn the_key_of_a_gateway_stays_there_whatever_happens_to_its_route() {
             refused(
                 &env,
                 &format!("inference set --provider corp {omitted}"),
-                "allow_vendor_hosts=true",
+                "url is missing",
             );
         }
 
@@ -108,24 +107,20 @@ async fn the_key_of_a_gateway_stays_there_whatever_happens_to_its_route() {
         refused(
             &env,
             "inference set --provider corp --model m",
-            "allow_vendor_hosts=true",
+            "url is missing",
         );
-
-        let removed = run_ok(
-            &env,
-            "provider update corp --remove-config allow_vendor_hosts",
-        );
-        assert!(removed.err.contains(VENDOR), "{removed:#?}");
     }
     env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_vendor_gets_a_key_when_the_operator_says_so() {
-    let env = env_with_provider("--credential SECOND_KEY=second").await;
+    let env = env_with_provider("--add-credential SECOND_KEY=second").await;
     run_ok(
         &env,
-        &format!("inference set --provider corp --model m --url {GATEWAY}"),
+        &format!(
+            "inference set --provider corp --model m --url {GATEWAY} --credential-key OPENAI_API_KEY"
+        ),
     );
 
     // A URL speaks only for the credential of its route.
@@ -163,7 +158,7 @@ async fn a_base_url_that_is_omitted_or_empty_does_not_lead_to_the_vendor() {
         env.write("corp.yaml", &format!("providers: [{provider}]"));
     };
     declare("{}");
-    refused(&env, "apply -f corp.yaml", "allow_vendor_hosts=true");
+    refused(&env, "apply -f corp.yaml", "omits or empties base_url");
     assert_ne!(
         run(&env, "provider update corp --config base_url=").code,
         Some(0)
@@ -240,7 +235,7 @@ async fn diff_marks_new_objects_that_reach_a_stored_credential() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_credential_that_a_route_uses_cannot_be_removed() {
-    let env = env_with_provider("--credential SUBSCRIPTION_KEY=second").await;
+    let env = env_with_provider("--add-credential SUBSCRIPTION_KEY=second").await;
     let set = format!("inference set --provider corp --model m --url {GATEWAY}");
     run_ok(
         &env,
@@ -255,7 +250,7 @@ async fn a_credential_that_a_route_uses_cannot_be_removed() {
         );
     }
 
-    run_ok(&env, &set);
+    run_ok(&env, &format!("{set} --no-headers"));
     run_ok(
         &env,
         "provider update corp --remove-credential SUBSCRIPTION_KEY",
@@ -282,10 +277,6 @@ async fn the_vendors_key_is_not_cut_off_silently_beside_a_gateway() {
         GATEWAY
     );
 
-    run_ok(
-        &env,
-        "provider update corp --remove-config server.OPENAI_API_KEY",
-    );
     assert!(run_ok(&env, &set).err.contains("server.OPENAI_API_KEY=URL"));
     env.stop().await;
 }
@@ -295,7 +286,7 @@ async fn an_omitted_url_takes_no_key_to_another_resource() {
     let env = TestEnv::start().await;
     run_ok(
         &env,
-        "provider create az --type azure-openai --config resource=us --credential AZURE_OPENAI_API_KEY=a --credential EU_KEY=b",
+        "provider create az --type azure-openai --config resource=us --credential AZURE_OPENAI_API_KEY=a --add-credential EU_KEY=b",
     );
     let set = "inference set --provider az --model m";
     run_ok(
@@ -303,20 +294,16 @@ async fn an_omitted_url_takes_no_key_to_another_resource() {
         &format!("{set} --url https://eu.openai.azure.com --credential-key EU_KEY"),
     );
     refused(&env, &format!("{set} --credential-key EU_KEY"), "--url");
-
-    // A script gets the provider's own resource with its own key, and is told so.
-    let moved = run_ok(&env, set);
-    assert!(
-        moved.out.contains("credential  AZURE_OPENAI_API_KEY\n")
-            && moved.err.contains("--credential-key EU_KEY"),
-        "{moved:#?}"
-    );
+    refused(&env, set, "--credential-key");
     env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_gateways_key_with_the_vendors_name_does_not_displace_the_vendors_key() {
-    let env = env_with_provider(&format!("--config base_url={GATEWAY} --credential REAL=k")).await;
+    let env = env_with_provider(&format!(
+        "--config base_url={GATEWAY} --add-credential REAL=k"
+    ))
+    .await;
     let options = "--provider corp --model m --url https://api.openai.com/v1";
     run_ok(
         &env,
@@ -344,11 +331,11 @@ async fn a_route_keeps_its_credential_when_others_come_and_go() {
     #[rustfmt::skip]
     let steps = [
         (set, "OPENAI_API_KEY"),
-        ("provider update corp --remove-credential OPENAI_API_KEY --credential MODEL_KEY=k", "MODEL_KEY"),
-        ("provider update corp --credential SPARE_KEY=k", "MODEL_KEY"),
+        ("provider update corp --remove-credential OPENAI_API_KEY --add-credential MODEL_KEY=k", "MODEL_KEY"),
+        ("provider update corp --add-credential SPARE_KEY=k", "MODEL_KEY"),
         ("provider update corp --remove-credential MODEL_KEY", ""),
         (set, "SPARE_KEY"),
-        ("provider update corp --credential APIM_KEY=k", "SPARE_KEY"),
+        ("provider update corp --add-credential APIM_KEY=k", "SPARE_KEY"),
         (set, "SPARE_KEY"),
     ];
     for (command, key) in steps {
@@ -373,7 +360,7 @@ async fn a_base_url_works_without_a_route_and_the_url_of_a_route_is_marked() {
     // The key now belongs to another server.
     run_ok(
         &env,
-        "inference set --provider corp --model m --url https://other.example",
+        "inference set --provider corp --model m --url https://other.example --credential-key OPENAI_API_KEY",
     );
     let bundle = env.json(&["sandbox", "bundle", "box"]);
     assert_eq!(bundle["credentials"][0]["endpoints"], serde_json::json!([]));
@@ -418,7 +405,7 @@ async fn setting_a_route_again_keeps_the_key_that_its_base_url_gets() {
     let env = TestEnv::start().await;
     // One name comes before the vendor's key in the alphabet, and one after it.
     for (name, key) in [("one", "GATEWAY_KEY"), ("two", "PROXY_KEY")] {
-        let options = format!("--credential {key}=own --config base_url={GATEWAY}");
+        let options = format!("--add-credential {key}=own --config base_url={GATEWAY}");
         run_ok(
             &env,
             &format!("provider create {name} --type openai {options}"),
@@ -443,7 +430,10 @@ async fn a_route_follows_a_key_that_is_replaced_in_two_steps_unless_it_names_its
 
     // One name comes before its predecessor in the alphabet, and one after it.
     for (old, new) in [("OPENAI_API_KEY", "KEY_1"), ("KEY_1", "KEY_2")] {
-        run_ok(&env, &format!("provider update corp --credential {new}=k"));
+        run_ok(
+            &env,
+            &format!("provider update corp --add-credential {new}=k"),
+        );
         assert_eq!(key_of_route(&env), old);
         let removed = run_ok(
             &env,
@@ -462,7 +452,7 @@ async fn a_route_follows_a_key_that_is_replaced_in_two_steps_unless_it_names_its
         &env,
         "inference set --provider corp --model m --credential-key KEY_2",
     );
-    run_ok(&env, "provider update corp --credential KEY_3=k");
+    run_ok(&env, "provider update corp --add-credential KEY_3=k");
     refused(
         &env,
         "provider update corp --remove-credential KEY_2",
@@ -474,7 +464,7 @@ async fn a_route_follows_a_key_that_is_replaced_in_two_steps_unless_it_names_its
 #[tokio::test(flavor = "multi_thread")]
 async fn a_setting_names_the_server_of_a_key_until_that_key_is_removed() {
     let env = env_with_provider("").await;
-    let add = "provider update corp --credential PROXY_KEY=k --config server.PROXY_KEY";
+    let add = "provider update corp --add-credential PROXY_KEY=k --config server.PROXY_KEY";
     refused(&env, &format!("{add}=llm.corp.example"), "server.PROXY_KEY");
     run_ok(&env, &format!("{add}={GATEWAY}"));
     assert!(vendor_gets(&env, "OPENAI_API_KEY") && !vendor_gets(&env, "PROXY_KEY"));
@@ -492,27 +482,18 @@ async fn a_setting_names_the_server_of_a_key_until_that_key_is_removed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn setting_a_route_says_what_it_has_guessed_and_replaced() {
-    let env = env_with_provider("--credential PROXY_KEY=k").await;
+async fn setting_a_route_says_what_it_has_replaced() {
+    let env = env_with_provider("").await;
     let set = format!("inference set --provider corp --model m --limit-models --url {GATEWAY}");
-    assert!(
-        run_ok(&env, &set)
-            .err
-            .contains("sends OPENAI_API_KEY; if another")
-    );
+    run_ok(&env, &set);
     assert_eq!(run_ok(&env, &set).err, "");
 
     run_ok(
         &env,
-        "provider create other --type openai --credential KEY=k",
+        "provider create other --type openai --credential OPENAI_API_KEY=k",
     );
     let said = run_ok(&env, "inference set --provider other --model m").err;
-    for lost in [
-        "the provider corp",
-        GATEWAY,
-        "--limit-models",
-        "give each route a name",
-    ] {
+    for lost in ["the provider corp", GATEWAY, "give each route a name"] {
         assert!(said.contains(lost), "{said}");
     }
     env.stop().await;

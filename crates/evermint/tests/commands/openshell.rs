@@ -273,7 +273,10 @@ async fn a_printed_configuration_keeps_the_profiles_restrictions_or_says_that_it
     );
 
     for (options, said) in [
-        ("openshell --url https://other.test", "gets full access"),
+        (
+            "openshell --url https://other.test",
+            "would get full access",
+        ),
         ("openshell --token-grant", "leave out --token-grant"),
         ("envoy", "x-key: Key"),
         ("litellm", "access rules do not apply"),

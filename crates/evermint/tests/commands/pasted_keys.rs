@@ -3,65 +3,44 @@
 use crate::test_env::TestEnv;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_key_for_a_header_is_doubted_if_it_has_a_second_line_or_looks_like_a_message() {
+async fn a_text_replaces_a_key_for_a_header_only_if_its_key_is_evident() {
     let env = TestEnv::start().await;
-    let store = |name: &str, kind: &str, value: &str| {
-        env.write("key", value);
-        env.run(&[
-            "provider",
-            "create",
-            name,
-            "--type",
-            kind,
-            "--credential",
-            "OPENAI_API_KEY=@key",
-        ])
-    };
+    let run = |line: &str| env.run(&Vec::from_iter(line.split(' ')));
+    run("provider create llm --type openai --credential OPENAI_API_KEY=sk-first").succeeds();
+    run("sandbox create box --provider llm").succeeds();
 
-    for (name, kind, value, warning) in [
+    let mut stored = "sk-first";
+    for (text, expected) in [
+        ("sk-plain\r\n\n", Ok("sk-plain")),
+        ("\"sk-quoted\"\n", Ok("sk-quoted")),
+        ("export OPENAI_API_KEY='sk-line'\n", Ok("sk-line")),
+        ("QUJDREVGRw==", Ok("QUJDREVGRw==")),
         (
-            "a",
-            "openai",
             "sk-made-up\nurl: platform.openai.com\n",
-            Some("has several lines"),
+            Err("several lines"),
         ),
-        ("b", "openai", "sk-made-up\r\n\n", None),
+        ("STRIPE_KEY=sk_live_made_up\n", Err("another variable")),
         (
-            "f",
-            "openai",
-            "OPENAI_API_KEY=sk-made-up\n",
-            Some(".env file"),
-        ),
-        ("c", "generic", "first line\nsecond line\n", None),
-        (
-            "d",
-            "openai",
             "op://Work/OpenAI/credential",
-            Some("--from-command 'op read"),
+            Err("--from-command 'op read"),
         ),
-        (
-            "e",
-            "openai",
-            "[add --reveal to see it]",
-            Some("may be a message"),
-        ),
+        ("[add --reveal to see it]", Err("a bracket")),
+        ("null\n", Err("a missing value")),
     ] {
-        let stored = store(name, kind, value);
-        assert_eq!(stored.code, Some(0), "{stored:#?}");
-        let warnings = Vec::from_iter(
-            stored
-                .err
-                .lines()
-                .filter(|line| line.contains("warning: OPENAI_API_KEY")),
-        );
-        assert_eq!(
-            warnings.len(),
-            usize::from(warning.is_some()),
-            "{stored:#?}"
-        );
-        assert!(
-            warning.is_none_or(|text| warnings[0].contains(text)),
-            "{stored:#?}"
-        );
+        env.write("key", text);
+        let ran = run("provider update llm --credential OPENAI_API_KEY=@key");
+        match expected {
+            Ok(key) => stored = key,
+            Err(problem) => assert!(ran.err.contains(problem), "{text}: {ran:#?}"),
+        }
+
+        let bundle = env.json(&["sandbox", "bundle", "box", "--reveal"]);
+        let values = &bundle["credentials"][0]["token"]["values"];
+        assert_eq!(values["OPENAI_API_KEY"], stored, "{text}: {ran:#?}");
     }
+
+    // No header carries the key of a provider without a host.
+    env.write("key", "first line\nsecond line\n");
+    run("provider create notes --type generic --credential NOTES=@key").succeeds();
+    env.stop().await;
 }

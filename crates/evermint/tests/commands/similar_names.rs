@@ -3,7 +3,7 @@
 use crate::test_env::{TestEnv, run_with_input};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn only_a_spelling_of_used_material_is_refused_and_every_export_applies() {
+async fn a_further_credential_needs_its_option_and_every_export_applies() {
     let env = TestEnv::start().await;
     let run = |line: &str| env.run(&Vec::from_iter(line.split(' ')));
     env.create_crm_with_secret("crm-secret");
@@ -12,17 +12,17 @@ async fn only_a_spelling_of_used_material_is_refused_and_every_export_applies() 
         (
             "provider create cf-access --type generic --credential CF_ACCESS_CLIENT_SECRET=env:HOME",
             true,
-            "warning: CF_ACCESS_CLIENT_SECRET is served",
+            "",
         ),
         (
             "provider update crm --credential CRM_REFRESH_TOKEN=env:HOME",
-            true,
-            "warning: CRM_REFRESH_TOKEN is served",
+            false,
+            "--add-credential CRM_REFRESH_TOKEN",
         ),
         (
             "provider update crm --credential clientSecret=env:HOME",
             false,
-            "the provider's own client_secret",
+            "client_secret",
         ),
     ] {
         let ran = run(command);
@@ -40,8 +40,7 @@ async fn only_a_spelling_of_used_material_is_refused_and_every_export_applies() 
             "provider",
             "update",
             "crm",
-            "--allow-long-lived",
-            &format!("--credential={key}=x"),
+            &format!("--add-credential={key}=x"),
         ]);
         let export = env.run_ok(&["export"]).out;
 

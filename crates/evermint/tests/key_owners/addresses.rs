@@ -108,7 +108,11 @@ impl<'s> Operator<'s> {
         if let Err(error) = self.create() {
             // Only an incomplete command may be refused, and its error names what is missing.
             tally.refusals += 1;
-            let is_expected = self.form == Form::OwnWatsonx && error.contains("--token-url");
+            let is_expected = match self.form {
+                Form::OwnWatsonx => error.contains("--token-url"),
+                Form::VertexVariable => error.contains("env -u GOOGLE_VERTEX_BASE_URL"),
+                _ => false,
+            };
             return is_expected.then_some(()).ok_or(error);
         }
         if self.form == Form::OwnWatsonx {
@@ -142,11 +146,7 @@ impl<'s> Operator<'s> {
         let origin = format!("https://{}", self.server.host());
         let (name, url) = match self.form {
             Form::AzureVariable => return self.import(&[("AZURE_OPENAI_ENDPOINT", &origin)]),
-            Form::VertexVariable => {
-                let switch =
-                    (self.dice).pick(["GOOGLE_GENAI_USE_VERTEXAI", "GOOGLE_GENAI_USE_ENTERPRISE"]);
-                return self.import(&[(switch, "true"), ("GOOGLE_VERTEX_BASE_URL", &origin)]);
-            }
+            Form::VertexVariable => return self.import(&[("GOOGLE_VERTEX_BASE_URL", &origin)]),
             Form::OwnWatsonx => {
                 let variable = self.dice.pick(["WATSONX_URL", "WML_URL"]);
                 return self.import(&[(variable, &origin)]);
@@ -217,16 +217,9 @@ impl<'s> Operator<'s> {
     fn add_unused_setting(&mut self, tally: &mut Tally) -> Result<(), String> {
         let name = format!("cloud_{}", tally.unused_settings);
         tally.unused_settings += 1;
-        (self.shell).run(&format!("provider update llm --config {name}=own"))?;
-
-        let remedy = format!("--remove-config {name}");
-        if self.shell.warnings.contains(&remedy) {
-            Ok(())
-        } else {
-            Err(format!(
-                "the warning lacks {remedy}: {}",
-                self.shell.warnings
-            ))
+        match (self.shell).run(&format!("provider update llm --config {name}=own")) {
+            Err(error) if error.contains("is no setting") => Ok(()),
+            outcome => Err(format!("{name} is not refused: {outcome:?}")),
         }
     }
 
@@ -251,8 +244,7 @@ impl<'s> Operator<'s> {
             return Err(format!("{} goes to {}", pair.key, pair.host));
         }
 
-        // A server for Vertex AI has other paths than the Gemini API, so its key needs a route.
-        if pairs.is_empty() && self.form != Form::VertexVariable {
+        if pairs.is_empty() {
             return Err("the key reaches no host".to_owned());
         }
         Ok(())

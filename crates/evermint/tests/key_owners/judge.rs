@@ -75,15 +75,12 @@ pub(crate) struct Judged {
     /// Foreign hosts that got a key, as the manual says they do.
     excused: usize,
     configurations: usize,
-    /// Routes that had a guessed key, until the user followed the warning.
-    announced_guesses: usize,
 }
 
 impl Judged {
     /// Judges the state after a step, and learns the keys that the product has chosen.
     pub(crate) async fn state(&mut self, user: &mut User<'_>) -> Result<(), String> {
         self.states += 1;
-        self.announced_guesses += std::mem::take(&mut user.guesses);
         let observed = Observed::read(&user.shell).await;
         self.check_routes(&mut user.truth, &observed)?;
         for name in user.truth.keys.keys() {

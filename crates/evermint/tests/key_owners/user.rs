@@ -16,8 +16,6 @@ const KEYS_MAX: usize = 3;
 pub(crate) struct User<'s> {
     pub(crate) shell: Shell<'s>,
     pub(crate) truth: Truth,
-    /// How often the product has announced that it guessed the key of a route.
-    pub(crate) guesses: usize,
     seed: u64,
     dice: Dice,
     /// The built-in type, and the name that its vendor's SDK has for a key.
@@ -38,7 +36,6 @@ impl<'s> User<'s> {
         Self {
             shell: site.shell(seed),
             truth: Truth::default(),
-            guesses: 0,
             seed,
             dice: Dice(seed),
             built_in,
@@ -90,7 +87,7 @@ impl<'s> User<'s> {
             } else {
                 self.built_in.1.to_owned()
             };
-            line += &format!(" --credential {name}=made-up");
+            line += &format!(" --add-credential {name}=made-up");
             name
         };
         self.truth.keys.insert(
@@ -107,7 +104,7 @@ impl<'s> User<'s> {
 
         self.shell.run(&line)?;
         self.shell
-            .run("provider create other --type openai --credential OTHER_KEY=made-up")?;
+            .run("provider create other --type openai --add-credential OTHER_KEY=made-up")?;
         self.shell.run("sandbox create box --provider llm")?;
         if self.truth.home.is_none() {
             self.set_route(ROUTES[0], server, Some(server.url()), Some(name))
@@ -190,8 +187,9 @@ impl<'s> User<'s> {
                 is_introduced,
             },
         );
-        self.shell
-            .run(&format!("provider update llm --credential {name}=made-up"))
+        self.shell.run(&format!(
+            "provider update llm --add-credential {name}=made-up"
+        ))
     }
 
     /// Sets a route again, with another model and version, and without repeating its key.
@@ -240,18 +238,6 @@ impl<'s> User<'s> {
                 .apply(&json!({ "routes": [declared] }), "--set team")?;
         } else {
             self.shell.run(&line)?;
-        }
-
-        // Without a terminal, a doubtful key is only announced. The user reads that, and corrects it.
-        if self
-            .shell
-            .warnings
-            .contains("which may belong to another server")
-        {
-            self.guesses += 1;
-            let mut keys = self.truth.keys.iter();
-            let (own, _) = keys.find(|(_, key)| key.server == server).unwrap();
-            return self.set_route(name, server, Some(server.url()), Some(own.clone()));
         }
 
         // A route without a URL leads to the provider's own server.

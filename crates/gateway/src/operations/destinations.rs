@@ -10,7 +10,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use evermint_core::command::{ApplyPlan, Command, UpdateProvider};
-use evermint_core::destinations::{Draft, PairChange, ProviderDestinations, server_setting};
+use evermint_core::destinations::{
+    ALLOW_VENDOR_HOSTS, Draft, PairChange, ProviderDestinations, Supplied, server_setting,
+};
 use evermint_core::id::{CredentialKey, Name, Position, ProviderId, Workspace};
 use evermint_core::profile::binding::Binding;
 use evermint_core::profile::catalog::Catalog;
@@ -47,17 +49,29 @@ impl Moves {
     /// Replaces or deletes a route of the `stored` provider, whose unchanged draft is given.
     pub(super) fn change_route(
         &mut self,
-        state: &State,
         stored: &Provider,
-        mut draft: Draft<'_>,
+        before: &Draft<'_>,
         name: &Name,
         new: Option<Route>,
     ) {
-        let before = draft.clone();
-        let settings = draft.change_route(name, new, state);
-        self.edits.extend(settings_command(stored, settings));
-        self.add_server_edits(stored, &draft);
-        self.describe(&before, &draft);
+        let supplied = Supplied {
+            set_routes: new.iter().map(|route| route.name.clone()).collect(),
+            ..Supplied::default()
+        };
+        let mut after = before.clone();
+        after.edit_route(name, new);
+        after.decide(before, &supplied);
+
+        // Without stored servers, only a setting keeps a gateway's key from the vendor.
+        let (old, new) = (before.destinations(), after.destinations());
+        let is_released = |key| old.withholds(key) && !new.withholds(key);
+        if supplied.set_routes.is_empty() && stored.credentials.iter().any(is_released) {
+            let setting = (ALLOW_VENDOR_HOSTS.to_owned(), Some(false.to_string()));
+            self.edits.push(settings_command(stored, [setting].into()));
+            return;
+        }
+        self.add_server_edits(stored, &after);
+        self.describe(before, &after);
     }
 
     /// Removes a stored route from its provider, because the route is deleted or goes to the
@@ -73,7 +87,7 @@ impl Moves {
             && let Some(provider) = state.providers.get(&route.provider)
         {
             let draft = Draft::in_state(state, catalog, provider);
-            self.change_route(state, provider, draft, &route.name, None);
+            self.change_route(provider, &draft, &route.name, None);
         }
     }
 
@@ -214,22 +228,11 @@ impl ReplacedKeys {
     }
 }
 
-/// The command that adds `settings` to a provider, unless there are none.
+/// The command that changes settings of a provider. `None` removes one.
 pub(super) fn settings_command(
     provider: &Provider,
-    settings: BTreeMap<String, String>,
-) -> Option<Command> {
-    let config = settings.into_iter();
-    let config = BTreeMap::from_iter(config.map(|(name, value)| (name, Some(value))));
-    (!config.is_empty()).then(|| update_command(provider, config))
-}
-
-/// The command that removes a setting from a provider.
-pub(super) fn removal_command(provider: &Provider, setting: String) -> Command {
-    update_command(provider, [(setting, None)].into())
-}
-
-fn update_command(provider: &Provider, config: BTreeMap<String, Option<String>>) -> Command {
+    config: BTreeMap<String, Option<String>>,
+) -> Command {
     Command::UpdateProvider(UpdateProvider {
         id: provider.id,
         expected_version: None,

@@ -3,13 +3,13 @@
 //! The provider is a [`Draft`], so the same checks apply whether the route is set alone or in one
 //! change with that provider.
 //!
-//! If a route names no credential, one is chosen by its *server*: the vendor or model gateway that
-//! the credential belongs to. A choice is *doubtful* if every candidate seems to belong to another
-//! server than the route calls. A *declared* route comes from a file of `evermint apply`.
+//! A route that names no credential gets the one that belongs to its *server*, the vendor or model
+//! gateway that it calls. It is refused if that is not evident. A *declared* route comes from a file
+//! of `evermint apply`.
 
 use evermint_core::command::{Command, Kind, Refusal, SetRoute};
 use evermint_core::destinations::{
-    ALLOW_VENDOR_HOSTS, Choice, Draft, ForeignHost, NoChoice, ProviderDestinations, Supplied,
+    Choice, Draft, ForeignHost, NoChoice, ProviderDestinations, Supplied,
 };
 use evermint_core::id::{CredentialKey, Name, Position, Workspace};
 use evermint_core::network::IpNetwork;
@@ -36,8 +36,6 @@ pub(crate) struct NewRoute {
     pub(crate) timeout_secs: u64,
     pub(crate) limit_models: bool,
     pub(crate) upstream: RouteUpstream,
-    /// Whether a [doubtful](Choice::Doubtful) choice is an error instead of a warning.
-    pub(crate) refuses_doubt: bool,
     /// Whether it comes from a file, so that it is not written if it matches the stored route.
     pub(crate) is_declared: bool,
 }
@@ -50,7 +48,7 @@ pub(super) struct PlannedRoute {
     /// Why calls cannot use it yet.
     pub(super) problem: Option<String>,
     pub(super) warnings: Vec<String>,
-    /// Whether it may have the credential of another server.
+    /// Whether it keeps a credential that an earlier release has guessed.
     pub(super) is_doubtful: bool,
     /// Whether it is a stopped route whose edit gives its credentials no host.
     pub(super) stays_stopped: bool,
@@ -96,10 +94,17 @@ impl NewRoute {
         let mut planned = PlannedRoute::default();
         if route.credential.is_none() {
             route.credential = match destinations.choose_credential(&route) {
-                Ok(Choice::Kept(key)) if self.restarts(&key, &route, old, &destinations) => {
-                    Some(self.restart_with(key, &route, draft)?)
+                // The route keeps a credential that was stored with it: one that the cluster has
+                // pinned, or one that a file merely omits.
+                Ok(Choice::Kept(key))
+                    if old.is_some_and(|old| {
+                        old.is_pinned || (self.is_declared && old.credential.is_some())
+                    }) =>
+                {
+                    Some(key)
                 }
-                Ok(choice) => self.accept(choice, &route, old, provider, &mut planned)?,
+                Ok(Choice::Kept(key) | Choice::Evident(key)) => stored_key(&route, provider, key),
+                Err(NoChoice::Ambiguous) => return Err(self.ambiguous_credential(provider)),
                 Err(NoChoice::Empty) => None,
                 Err(NoChoice::Unusable(error)) => {
                     planned.problem = Some(error.to_string());
@@ -107,11 +112,10 @@ impl NewRoute {
                 }
             };
 
-            // A guess stays doubtful until the operator names the credential, also if the route is
-            // edited meanwhile.
-            let keeps_doubt = old
+            // A guess stays doubtful until the operator names the credential.
+            route.is_doubtful = old
                 .is_some_and(|old| old.is_doubtful && old.token(provider) == route.token(provider));
-            route.is_doubtful = draft.stores_servers() && (planned.is_doubtful || keeps_doubt);
+            planned.is_doubtful = route.is_doubtful;
         }
 
         // A missing upstream alone does not refuse the route. It is reported as the route's
@@ -131,7 +135,7 @@ impl NewRoute {
         {
             return Err(Refusal::NotFound(Kind::Credential).into());
         }
-        if draft.needs_url(&route, planned.is_doubtful, supplied) {
+        if draft.needs_url(&route, supplied) {
             return Err(missing_url(self, &route, provider, &destinations));
         }
 
@@ -140,21 +144,32 @@ impl NewRoute {
             return Ok(planned);
         }
 
-        let conflicts = repeated_conflicts(&route, old, &destinations);
-        if self.is_declared {
-            // Nor does a stopped one that stays at its host, whatever else the file changes.
-            planned.stays_stopped = (conflicts.iter()).any(|at| !supplied.values.contains(&at.key));
-            if !(planned.stays_stopped || planned.is_doubtful) {
-                let warnings = contradictions(&route, &destinations, supplied);
-                planned.warnings.extend(warnings);
+        // Nor does a stopped one that stays at its host, whatever else the file changes. Writing out
+        // the provider's address is how an operator confirms it.
+        let foreign = destinations.foreign_hosts(&route);
+        let old = old.filter(|old| old.upstream.url.is_some() || route.upstream.url.is_none());
+        let stopped = old.map_or_else(Vec::new, |old| destinations.foreign_hosts(old));
+        let stays_stopped =
+            |at: &ForeignHost| stopped.contains(at) && !supplied.values.contains(&at.key);
+        planned.stays_stopped = self.is_declared && foreign.iter().any(stays_stopped);
+
+        for ForeignHost { key, host } in &foreign {
+            // The first route of a key names its server.
+            let named = destinations.named_host(key);
+            let is_first = named.is_none() && stopped.iter().all(|at| at.key != *key);
+            if planned.stays_stopped || supplied.given.contains(key) || is_first {
+                continue;
             }
-        } else {
-            let is_confirmed = |at: &&ForeignHost| self.credential.as_ref() == Some(&at.key);
-            for ForeignHost { key, host } in conflicts.iter().filter(|at| !is_confirmed(at)) {
+
+            let own = named.unwrap_or_else(|| "another server".to_owned());
+            if !self.names(key) {
+                return Err(self.foreign_credential(key, &own, host));
+            }
+            // A file may have been written for an earlier key, and a header is easily repeated.
+            if self.is_declared || route.has_in_header(key) {
                 planned.warnings.push(format!(
-                    "{key} came with another server, and now goes to {host} too; if it is not \
-                     valid there, delete route {} and replace the key",
-                    self.name
+                    "the stored {key} goes to {host}, although it is the key of {own}; if {host} \
+                     is another server, give its own key"
                 ));
             }
         }
@@ -162,123 +177,52 @@ impl NewRoute {
         Ok(planned)
     }
 
-    /// Whether a command sets a route again at the host at which it has stopped because of `key`.
-    fn restarts(
-        &self,
-        key: &CredentialKey,
-        route: &Route,
-        old: Option<&Route>,
-        destinations: &ProviderDestinations<'_>,
-    ) -> bool {
-        let with_key = Route {
-            credential: Some(key.clone()),
-            ..route.clone()
+    /// Whether the request names a credential, as the token or in a header.
+    pub(super) fn names(&self, key: &CredentialKey) -> bool {
+        let in_headers = self
+            .upstream
+            .headers
+            .values()
+            .map(|header| &header.credential);
+        let mut named = in_headers.chain([&self.credential]).flatten();
+        named.any(|named| named == key)
+    }
+
+    /// How this kind of request names a credential.
+    fn credential_option(&self) -> &'static str {
+        if self.is_declared {
+            "credential_key:"
+        } else {
+            "--credential-key"
+        }
+    }
+
+    fn ambiguous_credential(&self, provider: &Provider) -> Error {
+        let keys = Vec::from_iter(provider.credentials.iter().map(CredentialKey::as_str));
+        let or_url = if self.upstream.url.is_none() {
+            ", and give that server's URL (--url)"
+        } else {
+            ""
         };
-        let conflicts = repeated_conflicts(&with_key, old, destinations);
-        !self.is_declared
-            && route.upstream.url.is_some()
-            && conflicts.iter().any(|at| at.key == *key)
+        let problem = format!(
+            "is missing, and no credential is known to belong to the server of route {}; choose \
+             one of {} with `{} KEY`{or_url}",
+            self.name,
+            keys.join(", "),
+            self.credential_option()
+        );
+        error::invalid_field("credential_key", &problem)
     }
 
-    /// The credential for a route that a command [restarts](Self::restarts) without naming one. Its
-    /// present credential is `key`.
-    fn restart_with(
-        &self,
-        key: CredentialKey,
-        route: &Route,
-        draft: &Draft<'_>,
-    ) -> Result<CredentialKey, Error> {
-        if let Some(other) = draft.destinations().other_credential_for(route, &key) {
-            return Ok(other.clone());
-        }
-        if self.refuses_doubt {
-            return Err(missing_credential(route, draft.provider(), &key));
-        }
-        Ok(key)
+    fn foreign_credential(&self, key: &CredentialKey, own: &str, host: &str) -> Error {
+        let problem = format!(
+            "is missing, and route {} would send {key}, the key of {own}, to {host}. If it is valid \
+             there, add `{} {key}`. If {host} is another server, give it a provider with its own key",
+            self.name,
+            self.credential_option()
+        );
+        error::invalid_field("credential_key", &problem)
     }
-
-    /// The credential that is stored for `choice`. `old` is the provider's route of the same name.
-    fn accept(
-        &self,
-        choice: Choice,
-        route: &Route,
-        old: Option<&Route>,
-        provider: &Provider,
-        planned: &mut PlannedRoute,
-    ) -> Result<Option<CredentialKey>, Error> {
-        let name = &self.name;
-        let key = match choice {
-            // The route keeps a credential that was stored with it: one that the cluster has
-            // pinned, or one that a file merely omits.
-            Choice::Kept(key)
-                if old.is_some_and(|old| {
-                    old.is_pinned || (self.is_declared && old.credential.is_some())
-                }) =>
-            {
-                return Ok(Some(key));
-            }
-            Choice::Kept(key) | Choice::Evident(key) => key,
-            Choice::Guessed(key) => {
-                planned.warnings.push(format!(
-                    "route {name} sends {key}; if another credential of provider {} belongs to its \
-                     server, set the route again with --credential-key",
-                    provider.name
-                ));
-                key
-            }
-            Choice::Doubtful { foreign, .. } if self.refuses_doubt => {
-                return Err(missing_credential(route, provider, &foreign));
-            }
-            Choice::Doubtful { default, .. } => {
-                let others = provider.credentials.iter().filter(|key| **key != default);
-                let others = Vec::from_iter(others.map(CredentialKey::as_str)).join(" or ");
-                planned.warnings.push(format!(
-                    "route {name} sends {default}, which may belong to another server; before any \
-                     program calls it, set the route again with --credential-key {others}, or \
-                     confirm {default} in the same way"
-                ));
-                planned.is_doubtful = true;
-                default
-            }
-        };
-        Ok(stored_key(route, provider, key))
-    }
-}
-
-/// The pairs of key and host that have stopped the route `old`, and that `new` has too.
-fn repeated_conflicts(
-    new: &Route,
-    old: Option<&Route>,
-    destinations: &ProviderDestinations<'_>,
-) -> Vec<ForeignHost> {
-    // Writing out the provider's address is how an operator confirms it.
-    let old = old.filter(|old| old.upstream.url.is_some() || new.upstream.url.is_none());
-    let stopped = old.map(|old| destinations.foreign_hosts(old));
-
-    let mut conflicts = destinations.foreign_hosts(new);
-    conflicts.retain(|at| stopped.iter().any(|stopped| stopped.contains(at)));
-    conflicts
-}
-
-/// The warnings for a file that gives stored keys a further host, without containing those keys. It
-/// may have been written for earlier ones.
-fn contradictions(
-    route: &Route,
-    destinations: &ProviderDestinations<'_>,
-    supplied: &Supplied,
-) -> Vec<String> {
-    let mut warnings = Vec::new();
-    for ForeignHost { key, host } in destinations.foreign_hosts(route) {
-        if !supplied.given.contains(&key)
-            && let Some(named) = destinations.named_host(&key)
-        {
-            warnings.push(format!(
-                "the stored {key} goes to {host}, although it is the key of {named}; if {host} is \
-                 another server, give its own key in the file"
-            ));
-        }
-    }
-    warnings
 }
 
 fn is_same(old: &Route, new: &Route) -> bool {
@@ -325,8 +269,11 @@ fn check_upstream(
                 "names a credential that provider {} does not have (it has: {known}); add it \
                  with {}",
                 provider.name,
-                suggest!("provider update {} --credential KEY=@FILE", provider.name)
-                    .in_workspace(&provider.workspace)
+                suggest!(
+                    "provider update {} --add-credential KEY=@FILE",
+                    provider.name
+                )
+                .in_workspace(&provider.workspace)
             );
             fields.problem(entry("headers", name), problem);
         }
@@ -357,21 +304,6 @@ fn stored_key(route: &Route, provider: &Provider, key: CredentialKey) -> Option<
     (!is_implied).then_some(key)
 }
 
-fn missing_credential(route: &Route, provider: &Provider, key: &CredentialKey) -> Error {
-    let keys = Vec::from_iter(provider.credentials.iter().map(CredentialKey::as_str)).join(", ");
-    let or_url = if route.upstream.url.is_none() {
-        ", or give that server's URL (--url)"
-    } else {
-        ""
-    };
-    let problem = format!(
-        "is missing, and {key} belongs to another server than route {} would call; choose one of \
-         {keys} with --credential-key{or_url}",
-        route.name
-    );
-    error::invalid_field("credential_key", &problem)
-}
-
 /// The error for a route that [needs a URL](Draft::needs_url).
 fn missing_url(
     request: &NewRoute,
@@ -388,23 +320,15 @@ fn missing_url(
     };
 
     let origin = Vec::from_iter(upstream.base_url.split('/').take(3)).join("/");
-    let mut problem = format!(
+    let key = route.token(provider).map_or("KEY", CredentialKey::as_str);
+    let confirmation = if request.is_declared {
+        format!("`url: {origin}` and `credential_key: {key}`")
+    } else {
+        format!("--url {origin} --credential-key {key}")
+    };
+    let problem = format!(
         "is missing, so route {name} would send the key or the calls of another server to \
-         {origin}; give that server's URL (--url), or confirm this address with --url {origin}"
+         {origin}; give that server's URL (--url), or confirm this address with {confirmation}"
     );
-    if request.is_declared {
-        // The command below would give the vendor the stored key, which the file may replace.
-        problem += &format!("; in a file, write `url: {origin}`");
-    } else if destinations.can_suggest_vendor() {
-        let command = suggest!(
-            "provider update {} --config {}=true",
-            provider.name,
-            ALLOW_VENDOR_HOSTS
-        );
-        problem += &format!(
-            "; only if the vendor has issued the stored key, allow the vendor with {}",
-            command.in_workspace(&provider.workspace)
-        );
-    }
     error::invalid_field("url", &problem)
 }

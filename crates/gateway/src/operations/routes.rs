@@ -19,6 +19,7 @@ use tokio::time::Instant;
 use super::commit::{MINT_WAIT, pause_before_retry};
 use super::destinations::Moves;
 use super::page::{List, PageRequest};
+use super::plan::own_issuer::note_for_route;
 use super::reads::readable::TokenName;
 use super::route_plan::{NewRoute, set_route_command};
 use super::{Operations, Written};
@@ -88,7 +89,11 @@ impl Operations {
                 moves.based_on.push((id, provider.touched));
                 moves.warn_of_stopped_routes(&draft, &draft, &[new.name.clone()].into());
             } else {
-                moves.change_route(&state, provider, draft, &new.name, Some(route.clone()));
+                moves.change_route(provider, &draft, &new.name, Some(route.clone()));
+                let profile = self.profile_of(provider);
+                let note =
+                    profile.and_then(|p| note_for_route(&state, p.profile(), provider, &route));
+                moves.edits.extend(note);
             }
             position = self
                 .commit_with(permit, &moves, set_route_command(route))

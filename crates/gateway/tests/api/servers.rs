@@ -22,6 +22,7 @@ fn llm(keys: &[(&str, &str)]) -> v1::CreateProviderRequest {
         name: "llm".to_owned(),
         r#type: "openai".to_owned(),
         credentials: credentials(keys),
+        extra_credentials: keys.iter().map(|(key, _)| (*key).to_owned()).collect(),
         ..Default::default()
     }
 }
@@ -133,7 +134,10 @@ async fn routes_that_are_set_at_the_same_time_all_get_their_key() {
     harness.providers().create_provider(provider).await.unwrap();
 
     let calls = (0..8).map(|n| {
-        let request = route(&format!("r{n}"), &format!("https://g{n}.example/v1"));
+        let request = v1::SetRouteRequest {
+            credential_key: "OPENAI_API_KEY".to_owned(),
+            ..route(&format!("r{n}"), &format!("https://g{n}.example/v1"))
+        };
         let mut client = harness.inference();
         async move { client.set_route(request).await.unwrap() }
     });
@@ -142,27 +146,14 @@ async fn routes_that_are_set_at_the_same_time_all_get_their_key() {
 }
 
 #[tokio::test]
-async fn a_doubtful_credential_is_refused_only_on_request() {
+async fn the_api_guesses_no_credential_for_a_route() {
     let harness = Harness::start().await;
     let provider = llm(&[("OPENAI_API_KEY", "key"), ("OTHER_KEY", "other")]);
     harness.providers().create_provider(provider).await.unwrap();
-    harness
-        .inference()
-        .set_route(route("vendor", ""))
-        .await
-        .unwrap();
 
-    let asking = v1::SetRouteRequest {
-        refuse_doubtful_credential: true,
-        ..route("corp", GATEWAY)
-    };
-    let refused = harness.inference().set_route(asking).await.unwrap_err();
+    let refused = harness.inference().set_route(route("corp", GATEWAY)).await;
+    let refused = refused.unwrap_err();
     assert!(refused.message().contains("--credential-key"), "{refused}");
-
-    let set = harness.inference().set_route(route("corp", GATEWAY)).await;
-    let set = set.unwrap().into_inner();
-    assert!(set.credential_is_doubtful);
-    assert_eq!(set.destinations[0].added, ["llm.corp.example:443/v1/**"]);
 }
 
 #[tokio::test]
@@ -280,56 +271,6 @@ async fn a_pasted_url_of_the_vendor_takes_a_new_key_away_from_the_gateway() {
             assert!(hosts.contains(host), "{kind}: {hosts}");
             assert!(!hosts.contains("corp.example"), "{kind}: {hosts}");
         }
-    }
-}
-
-#[tokio::test]
-async fn a_doubtful_route_moves_its_key_only_when_it_is_confirmed() {
-    const OWN: &str = "https://own.openai.azure.com/openai/v1";
-    const OTHER: &str = "https://other.openai.azure.com/openai/v1";
-    let with_key = |url, key: &str| v1::SetRouteRequest {
-        credential_key: key.to_owned(),
-        ..route("main", url)
-    };
-
-    for (named_key, resource) in [
-        (Some("A_KEY"), "other"),
-        (Some("B_KEY"), "own"),
-        (None, "own"),
-    ] {
-        let harness = Harness::start().await;
-        let provider = v1::CreateProviderRequest {
-            r#type: "azure-openai".to_owned(),
-            ..llm(&[("A_KEY", "a"), ("B_KEY", "b")])
-        };
-        harness.providers().create_provider(provider).await.unwrap();
-        let mut routes = harness.inference();
-        routes.set_route(with_key(OWN, "A_KEY")).await.unwrap();
-
-        let guess = routes.set_route(route("main", OTHER)).await.unwrap();
-        assert!(guess.into_inner().credential_is_doubtful);
-        let edit = v1::SetRouteRequest {
-            model: "newer".to_owned(),
-            ..route("main", OTHER)
-        };
-        routes.set_route(edit).await.unwrap();
-
-        if let Some(key) = named_key {
-            routes.set_route(with_key(OTHER, key)).await.unwrap();
-        } else {
-            let delete = v1::DeleteRouteRequest {
-                name: "main".to_owned(),
-                ..Default::default()
-            };
-            routes.delete_route(delete).await.unwrap();
-        }
-
-        let hosts = destinations(&harness).await;
-        assert!(!hosts.is_empty(), "{named_key:?}");
-        assert!(
-            hosts.iter().all(|host| host.starts_with(resource)),
-            "{named_key:?}: {hosts:?}"
-        );
     }
 }
 

@@ -4,6 +4,7 @@
 mod build;
 mod docs;
 mod imports;
+mod planner;
 mod release;
 mod sources;
 mod stored;

@@ -209,24 +209,6 @@ impl Gateways {
         self.call_with_failover(Retry::IfNotExecuted, call).await
     }
 
-    /// Like [`write`](Self::write), but returns the problem as a value if the only invalid field is
-    /// the entry `name` of a map.
-    pub(crate) async fn write_unless_invalid<M: Method>(
-        &self,
-        request: M,
-        name: &str,
-    ) -> Result<Result<M::Response, FieldError>> {
-        refuse_conflicts(&self.conflicts)?;
-        let call = async |connection| match self.send_write(connection, request.clone()).await {
-            Ok(response) => Ok(response.map(Ok)),
-            Err(status) => match <[_; 1]>::try_from(field_errors(&status)) {
-                Ok([only]) if only.field.contains(name) => Ok(Response::new(Err(only))),
-                Ok(_) | Err(_) => Err(status),
-            },
-        };
-        self.call_with_failover(Retry::IfNotExecuted, call).await
-    }
-
     /// Makes a write that is safe to repeat. Tries another gateway even if the response was lost.
     pub async fn write_again<M: Method>(&self, request: M) -> Result<M::Response> {
         refuse_conflicts(&self.conflicts)?;

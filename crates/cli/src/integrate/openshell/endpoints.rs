@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use anyhow::{Result, ensure};
 use evermint_core::profile::binding::Binding;
 use evermint_core::profile::{Endpoint, template};
+use evermint_process::exit::advised;
 use serde_json::{Value, json};
 
 use super::{flow_mapping, paths};
@@ -29,7 +30,12 @@ pub(super) fn convert(
         let described = described_parts(api, &destination);
         if described.is_empty() {
             if api.has_rules() {
-                notes.push(format!("warning: the profile's rules do not cover {destination}, so it gets full access"));
+                return Err(advised(
+                    format!(
+                        "the profile's rules do not cover {destination}, which would get full access"
+                    ),
+                    "give a URL at one of the profile's endpoints, or add that host to the profile",
+                ));
             }
             endpoints.push((destination, Policy::new()));
         }

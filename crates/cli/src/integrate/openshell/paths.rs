@@ -1,6 +1,6 @@
 //! Rewrites the paths in an endpoint's rules for OpenShell, whose wildcards match less.
 //!
-//! A deny rule is translated, so that it denies as much as in Evermint. An allow rule is only reported:
+//! A deny rule is translated, so that it denies at least as much as in Evermint. An allow rule is only reported:
 //! the profile may have been written for OpenShell, and translating it would widen it there.
 
 use std::collections::BTreeMap;
@@ -49,17 +49,29 @@ fn deny_rules(rule: &Value, notes: &mut Vec<String>) -> Vec<Value> {
     let Some(path) = rule["path"].as_str() else {
         return vec![rule.clone()];
     };
-    if rule["query"].to_string().contains('*') {
-        notes.push(format!(
-            "warning: in OpenShell, the * in the query of the deny rule for {path} stops at a dot"
-        ));
+
+    // OpenShell's `*` in a query stops at a dot, so the rule denies any value of that parameter.
+    let mut rule = rule.clone();
+    if let Some(query) = rule.get_mut("query").and_then(Value::as_object_mut) {
+        for pattern in query.values_mut().filter(|p| p.to_string().contains('*')) {
+            *pattern = json!("**");
+            notes.push(format!(
+                "In OpenShell, the deny rule for {path} denies any value of a query parameter for which it has a wildcard."
+            ));
+        }
     }
-    let Some(patterns) = to_openshell(path) else {
+
+    let patterns = to_openshell(path).unwrap_or_else(|| {
+        let fixed = path.split(['*', '?', '[', '{']).next().unwrap_or_default();
+        let wider = format!(
+            "{}/**",
+            fixed.rsplit_once('/').map_or("", |(parent, _)| parent)
+        );
         notes.push(format!(
-            "warning: in OpenShell, the pattern {path} denies less, because its wildcards stop at /"
+            "OpenShell cannot express the pattern {path}, so it denies {wider}."
         ));
-        return vec![rule.clone()];
-    };
+        vec![wider]
+    });
 
     let with_path = |pattern: String| {
         let mut rule = rule.clone();

@@ -11,7 +11,6 @@ use anyhow::Result;
 use evermint_core::mint::{Failure, FailureClass};
 use evermint_minter::{CloudTool, CommandLine, TriedCommand, try_command};
 use evermint_process::exit::advised;
-use evermint_process::stdio::note;
 
 /// How long a tool may take. Its first start after an installation is slow.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
@@ -114,25 +113,6 @@ pub(super) async fn first_line(
     let output = output.ok()?.ok().filter(|output| output.status.success())?;
     let text = String::from_utf8(output.stdout).ok()?;
     text.trim().lines().next().map(str::to_owned)
-}
-
-/// Warns if the tool, or something that it needs, is in the checkout around the working directory.
-pub(super) fn warn_of_project_files(line: &CommandLine) {
-    let here = env::current_dir().unwrap_or_default();
-    let home = env::home_dir().unwrap_or_default();
-    let mut around = here.ancestors().take_while(|dir| !home.starts_with(dir));
-    let Some(project) = around.find(|dir| dir.join(".git").exists()) else {
-        return;
-    };
-
-    let mut paths = line.env.values().flat_map(env::split_paths);
-    if let Some(path) = paths.find(|path| path.starts_with(project)) {
-        note(&format!(
-            "warning: the replica will use {}, so a program that can change this project can run \
-             code as you; move it out of the project and repeat --from-existing, or always use --clone",
-            path.display()
-        ));
-    }
 }
 
 fn shell_path() -> Vec<String> {

@@ -75,7 +75,6 @@ impl CloudLogin {
         replica: &ReplicaDirectory,
         workspace: &str,
     ) -> Result<v1::ConfigureRefreshRequest> {
-        command::warn_of_project_files(&self.line);
         let name = super::saved_command::save(self.tool.program(), &self.line, replica, workspace)?;
 
         Ok(v1::ConfigureRefreshRequest {

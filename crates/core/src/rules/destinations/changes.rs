@@ -4,11 +4,14 @@
 //! refuses a change that would move a credential only because a URL or a setting was omitted. The
 //! [parent module](super) explains the terms.
 
-use super::choice::Ownership;
-use super::{ProviderDestinations, authority_of, has_host, server_setting, without_covered};
+use super::decision::Supplied;
+use super::draft::Draft;
+use super::{
+    ALLOW_VENDOR_HOSTS, ProviderDestinations, authority_of, has_host, server_setting,
+    without_covered,
+};
 use crate::id::CredentialKey;
 use crate::profile::binding::Binding;
-use crate::profile::servers::ServerFacts;
 use crate::provider::Route;
 
 /// The destinations that one credential gains and loses.
@@ -49,15 +52,42 @@ impl ProviderDestinations<'_> {
         foreign.collect()
     }
 
-    /// A host that the operator has named for a credential: by a working route, by `server.KEY` or
-    /// by the base URL. `None` if its server is only assumed.
+    /// A host that the operator has named for a credential: by a route, by `server.KEY` or by the
+    /// base URL. `None` if it has only hosts of the profile that nothing names for it.
     pub fn named_host(&self, key: &CredentialKey) -> Option<String> {
         let server = self.server_of(key);
         let own = self.own_apis(key);
-        let mut addresses = (own.iter().chain(&self.base_url)).flat_map(|api| &api.addresses);
-        addresses
-            .find(|address| self.includes(&server, address))
-            .map(authority_of)
+        let addresses = (own.iter().chain(&self.base_url)).flat_map(|api| api.addresses.clone());
+        let gateways = server.hosts.iter().map(Binding::from);
+        let mut named = addresses.chain(gateways.filter(|at| !has_host(&self.endpoints, at)));
+        (named.find(|address| self.includes(&server, address))).map(|at| authority_of(&at))
+    }
+
+    /// Why a host of a static key may be one that an earlier release has given it by mistake, and
+    /// how to settle that.
+    pub fn doubt_about(&self, key: &CredentialKey) -> Option<String> {
+        let guess = (self.routes_with(key))
+            .find(|routed| routed.route.is_doubtful && routed.keys.first() == Some(key));
+        if let Some(routed) = guess {
+            return Some(format!(
+                "route {} sends it on a guess; set that route again with --credential-key",
+                routed.route.name
+            ));
+        }
+
+        let mut apis = self.routes_with(key).flat_map(|routed| &routed.api);
+        let gateway = apis.find(|api| api.is_gateway)?.addresses.first()?;
+        let endpoints = self.for_key(key).endpoints;
+        let vendor = endpoints.iter().find(|at| has_host(&self.vendor, at))?;
+        (!self.refreshes.contains_key(key) && !self.allows_vendor()).then(|| {
+            format!(
+                "it goes to both {} and {}; if it is valid at only one, name that in the setting \
+                 {}=URL and delete the other's routes, and otherwise set {ALLOW_VENDOR_HOSTS}=true",
+                authority_of(vendor),
+                authority_of(gateway),
+                server_setting(key)
+            )
+        })
     }
 
     /// The pairs of key and host that differ from `before`, for the credentials that both have.
@@ -81,8 +111,11 @@ impl ProviderDestinations<'_> {
                     !has_host(&old, binding)
                 }
             });
+            let was_in_use = before.for_key(key).all();
             let mut removed = old;
-            removed.retain(|binding| !has_host(&new, binding));
+            removed.retain(|at| {
+                !has_host(&new, at) || (has_host(&was_in_use, at) && !has_host(&in_use, at))
+            });
 
             if !added.is_empty() || !removed.is_empty() {
                 changes.push(PairChange {
@@ -125,87 +158,37 @@ impl ProviderDestinations<'_> {
     pub fn withholds(&self, key: &CredentialKey) -> bool {
         !self.for_key(key).withheld.is_empty()
     }
+}
 
-    /// Whether the route `new` has to be refused because it has no URL of its own. That is so if
-    /// the omission would take a credential or a gateway's calls to another server, or leave the
-    /// route without an address.
-    ///
-    /// `is_guess` says that its credential is a [doubtful](super::Choice::Doubtful) choice, of
-    /// which the operator gets a warning instead.
-    pub(super) fn needs_url(&self, new: &Route, is_guess: bool) -> bool {
+impl Draft<'_> {
+    /// Whether the route `new` has to be refused because it has no URL of its own. Such a route
+    /// gives no stored key a further server, and does not take a gateway's calls to the vendor.
+    pub fn needs_url(&self, new: &Route, supplied: &Supplied) -> bool {
         if new.upstream.url.is_some() {
             return false;
         }
-        let old = self.route(&new.name);
-        let routed = self.routed(new, new.token(self.provider));
-        let Some(api) = &routed.api else {
-            // The route has no address now. Refuse that only if it had a URL before.
-            return old.is_some_and(|old| old.route.upstream.url.is_some());
+        let view = self.destinations();
+        let old = view.route(&new.name);
+        let had_url = old.is_some_and(|old| old.route.upstream.url.is_some());
+        let routed = view.routed(new, new.token(&self.provider));
+        let (Some(token), Some(api)) = (routed.keys.first(), &routed.api) else {
+            return had_url && routed.api.is_none();
         };
 
-        // The route was already in conflict with the server of its credentials. Editing it does not
-        // say that they have moved.
-        if old.is_some_and(|old| {
-            old.conflict.is_some() && old.route.upstream.url.is_none() && old.keys == routed.keys
-        }) {
-            return true;
-        }
+        // The URL was not omitted by mistake if the request has a new value for that address.
+        let is_repeated = old.is_some_and(|old| !had_url && old.keys == routed.keys);
+        let is_meant =
+            self.stores_servers() && (is_repeated || self.gives_address(token, supplied));
+        let is_new = |key| is_meant && supplied.values.contains(key) && !supplied.has_server(key);
 
-        // The operator has named another server for the credential.
-        let is_named_otherwise = |key: &CredentialKey| {
-            let stored = self.provider.servers.get(key);
-            self.provider.config.contains_key(&server_setting(key))
-                && stored
-                    .is_some_and(|server| !api.addresses.iter().all(|at| self.includes(server, at)))
+        let is_foreign = |key: &CredentialKey| {
+            let server = view.server_of(key);
+            let is_first = server.is_empty() && view.is_customer_specific(key, api);
+            !is_first && view.foreign_address(&server, api).is_some()
         };
-        if api.is_gateway && !is_guess && routed.keys.iter().any(is_named_otherwise) {
-            return true;
-        }
-
-        // The token is known to belong elsewhere, and the provider has others to choose from.
-        if let Some(token) = routed.keys.first()
-            && !is_guess
-            && self.ownership(token, new) == Ownership::Elsewhere
-            && self.tokens_for(new).len() > 1
-        {
-            return true;
-        }
-        if api.is_gateway || self.allows_vendor() {
-            return false;
-        }
-
-        // The route leads to the vendor. Refuse that if it used to lead to a gateway, or if it
-        // sends a withheld key. A key without a route or a setting of its own may be meant for the
-        // resource that the settings name.
-        let leaves_gateway = old
-            .and_then(|old| old.api.as_ref())
-            .is_some_and(|old| old.is_gateway);
-        let is_for_resource = |key| self.own_apis(key).is_empty() && self.names_resource();
-        leaves_gateway
-            || routed
-                .keys
-                .iter()
-                .any(|key| self.withholds(key) && !is_for_resource(key))
-    }
-
-    /// Whether [`ALLOW_VENDOR_HOSTS`](super::ALLOW_VENDOR_HOSTS) is a safe remedy. It is not if it
-    /// would also release other credentials, or open the hosts of other customers.
-    pub fn can_suggest_vendor(&self) -> bool {
-        self.provider.credentials.len() == 1 && self.rules.is_empty()
-    }
-
-    /// Whether the provider's settings name the customer's own host at the vendor.
-    fn names_resource(&self) -> bool {
-        let server = self.profile.and_then(|profile| {
-            let facts = ServerFacts {
-                profile,
-                settings: &self.provider.config,
-                is_api_key: true,
-                refresh: None,
-                url: None,
-            };
-            facts.select(self.rules)
-        });
-        server.is_some_and(|server| server.has_own_hosts())
+        let had_gateway = (old.and_then(|old| old.api.as_ref())).is_some_and(|old| old.is_gateway);
+        let leaves_gateway = had_gateway && !api.is_gateway && !view.allows_vendor();
+        (leaves_gateway && !is_new(token))
+            || (routed.keys.iter()).any(|key| is_foreign(key) && !is_new(key))
     }
 }

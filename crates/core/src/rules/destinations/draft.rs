@@ -1,26 +1,19 @@
-//! Decides the servers of a provider's credentials while a change is planned.
+//! A copy of a provider and its routes, on which a change is tried out.
 //!
-//! A credential keeps those hosts of its server that the inference still gives it, and gains only
-//! what the change names for it. A new value that comes with a new host belongs to exactly the hosts
-//! that are named with it (`new_value.rs`).
-//!
-//! The gateway applies each step of a change to a `Draft`, a copy of the provider and its routes,
-//! and then stores the servers that differ. The *inference* (`inference.rs`) derives a server from
-//! the settings and the routes alone, which are its *evidence*. The [parent module](super) explains
-//! the other terms.
+//! The gateway edits a `Draft`, lets `decision.rs` decide its servers, and stores those that differ.
+//! The [parent module](super) explains the terms.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::inference::with_hosts;
-use super::new_value::{Remark, Supplied, ValueChange};
 use super::{
-    ModelApi, ProviderDestinations, Refreshes, has_host, profile_in, refreshes_of, server_setting,
+    ALLOW_VENDOR_HOSTS, ProviderDestinations, Refreshes, SERVER_PREFIX, has_host, profile_in,
+    refreshes_of,
 };
 use crate::command::{Command, SetServers};
 use crate::id::{CredentialKey, Name};
 use crate::key_server::{KeyServer, KeyServers, ServerChanges};
 use crate::profile::Profile;
-use crate::profile::binding::Binding;
 use crate::profile::catalog::Catalog;
 use crate::provider::{Provider, Route};
 use crate::state::State;
@@ -140,56 +133,12 @@ impl<'a> Draft<'a> {
         (!servers.is_empty()).then_some(Command::SetServers(SetServers { provider, servers }))
     }
 
-    /// Applies a complete change of the provider, and decides the server of each credential.
-    /// `set_routes` applies the routes of the change with [`change_route`](Self::change_route), and
-    /// returns the names of all that it declares, including the unchanged ones.
-    pub fn change_provider(
-        &mut self,
-        edit: ProviderEdit<'a>,
-        supplied: &Supplied,
-        set_routes: impl FnOnce(&mut Self) -> BTreeSet<Name>,
-    ) -> Vec<Remark> {
-        let before = self.clone();
-        self.change_settings(edit, supplied);
-        let declared = set_routes(self);
-
-        let (changes, mut remarks) = self.classify_values(&before, supplied, &declared);
-        let stopped = &self.withheld_routes() & &declared;
-        let mut limited = BTreeSet::new();
-        for (key, change) in changes {
-            match change {
-                // The server is the one that the settings and the routes have just decided.
-                ValueChange::SameValue | ValueChange::NothingNamed => {}
-                ValueChange::Rotation(named) => self.rotate(&key, named, &before),
-                ValueChange::Move(named) => {
-                    remarks.extend(self.move_to(&key, named, supplied));
-                    limited.insert(key);
-                }
-            }
-        }
-
-        // A route that works again has the same effect on the other credentials as a new one.
-        if !stopped.is_subset(&self.withheld_routes()) {
-            limited.extend(self.provider.credentials.iter().cloned());
-        }
-        self.limit_to_inference(&limited);
-        remarks
-    }
-
-    /// Replaces the provider's settings, credentials and refreshes. Each credential follows the
-    /// settings that have changed. This is the first step of
-    /// [`change_provider`](Self::change_provider).
-    pub fn change_settings(&mut self, edit: ProviderEdit<'a>, supplied: &Supplied) {
-        let before = self.clone();
-        let config = &edit.config;
-        self.provider.config.clone_from(config);
-        self.provider.credentials = edit.credentials;
-        self.refreshes = edit.refreshes;
-
+    /// Replaces the provider's settings, credentials and refreshes, and changes no server.
+    pub fn edit(&mut self, edit: ProviderEdit<'a>) {
         // As in `apply`, a route keeps its credential unless the only one is exchanged.
-        let old_keys = &before.provider.credentials;
-        let is_exchange = old_keys.len() == 1 && self.provider.credentials.len() == 1;
-        if !is_exchange && old_keys.first() != self.provider.credentials.first() {
+        let old_keys = &self.provider.credentials;
+        let is_exchange = old_keys.len() == 1 && edit.credentials.len() == 1;
+        if !is_exchange && old_keys.first() != edit.credentials.first() {
             for route in &mut self.routes {
                 if route.credential.is_none() {
                     route.credential = old_keys.first().cloned();
@@ -198,120 +147,20 @@ impl<'a> Draft<'a> {
             }
         }
 
-        let ignored = before.withheld_routes();
-        let old_evidence = before.evidence(|route| !ignored.contains(&route.name));
-        let old_view = old_evidence.destinations();
-        // The closure returns the new server of each credential. `old` is its server so far, and
-        // `view` infers servers from the changed provider, as `old_view` does from the former one.
-        self.decide(&ignored, |view, key, old| {
-            // A new URL in `server.KEY` replaces the old server, but not the routes with their own
-            // URL.
-            let setting = server_setting(key);
-            let url = config.get(&setting);
-            if let Some(url) = url
-                && before.provider.config.get(&setting) != Some(url)
-            {
-                let counts = |route: &Route| old.is_some() && route.upstream.url.is_some();
-                return view.server_with_routes(key, url, counts);
-            }
-
-            let inferred = view.infer_server(key);
-            let Some(old) = old else {
-                return inferred;
-            };
-
-            // A new value gets the hosts that its profile has kept from the old one.
-            let is_new_value = supplied.values.contains(key);
-            let follows_profile = supplied.has_profile && is_new_value && url.is_none();
-            if follows_profile && view.includes_all(&inferred, old) {
-                return inferred;
-            }
-
-            // Any other keeps the hosts that are still inferred. It gains those that are inferred
-            // only because of this change.
-            let mut server = view.remaining_server(key, Some(old), &before.provider.servers);
-            if *config != before.provider.config || is_new_value {
-                let mut gained = difference(&inferred, &old_view.infer_server(key));
-
-                // The provider's address says nothing about a key that has its own.
-                if let Some(url) = url {
-                    let own_server = view.server_with_routes(key, url, |_| true);
-                    gained = view.intersection(&gained, &own_server);
-                }
-                server.extend(gained);
-            }
-
-            // A command that gives `server.KEY` again adds all hosts that it stands for now. A file
-            // repeats its settings in every run, so there it says nothing new.
-            if let Some(url) = url
-                && supplied.restates_server(key)
-            {
-                server.extend(view.server_at_url(key, url));
-            }
-            server
-        });
+        self.provider.config = edit.config;
+        self.provider.credentials = edit.credentials;
+        self.refreshes = edit.refreshes;
     }
 
-    /// Replaces the route `name` with `new`, whose credentials gain the route's address. Without
-    /// `new`, the route is deleted or goes to another provider.
-    ///
-    /// Returns the settings that have to be stored with this change, so that an export keeps each
-    /// credential at its server (see `portable.rs`).
-    pub fn change_route(
-        &mut self,
-        name: &Name,
-        new: Option<Route>,
-        state: &State,
-    ) -> BTreeMap<String, String> {
-        let settings = self.settings_for_route_change(name, new.as_ref(), state);
-        self.provider.config.extend(settings.clone());
-
-        let mut withheld = self.withheld_routes();
+    /// Replaces or removes the route `name`, and changes no server.
+    pub fn edit_route(&mut self, name: &Name, new: Option<Route>) {
         self.routes.retain(|route| route.name != *name);
         self.routes.extend(new);
-        withheld.remove(name);
-
-        let servers = self.provider.servers.clone();
-        self.decide(&withheld, |view, key, old| {
-            let mut server = view.remaining_server(key, old, &servers);
-            let named = view.route(name).filter(|routed| routed.keys.contains(key));
-            if let Some(api) = named.and_then(|routed| routed.api.as_ref()) {
-                server.extend(view.server_at_api(key, api));
-
-                // A base URL at the vendor may be left from an earlier key, so it does not keep a
-                // static one there that gets its first gateway.
-                let is_new = old.is_some_and(|old| view.foreign_address(old, api).is_some());
-                let is_static = !view.refreshes.contains_key(key);
-                if api.is_gateway && is_new && is_static && view.has_base_url_at_vendor() {
-                    let mut of_routes = KeyServer::default();
-                    for api in view.own_apis(key) {
-                        of_routes.extend(view.server_at_api(key, &api));
-                    }
-                    server = view.intersection(&server, &of_routes);
-                }
-            }
-            server
-        });
-        settings
     }
 
-    /// Replaces a route by one with the same address and credentials, and changes no server.
-    pub fn edit_route(&mut self, new: Route) {
-        self.routes.retain(|route| route.name != new.name);
-        self.routes.push(new);
-    }
-
-    /// Takes from each of the `keys` the hosts that the inference does not give it, such as a
-    /// resource in the settings when all of its routes lead to a gateway.
-    fn limit_to_inference(&mut self, keys: &BTreeSet<CredentialKey>) {
-        if keys.is_empty() {
-            return;
-        }
-        let servers = self.provider.servers.clone();
-        self.decide(&self.withheld_routes(), |view, key, old| match old {
-            Some(old) if !keys.contains(key) => old.clone(),
-            Some(_) | None => view.remaining_server(key, old, &servers),
-        });
+    /// Removes a setting, and changes no server.
+    pub fn remove_setting(&mut self, name: &str) {
+        self.provider.config.remove(name);
     }
 
     /// The part of a credential's server that it also has in `other`.
@@ -353,162 +202,70 @@ impl<'a> Draft<'a> {
         let before = self.clone();
         let old_view = before.destinations();
         self.profile = Some(profile);
+        if !self.stores_servers {
+            return;
+        }
 
-        self.decide(&before.withheld_routes(), |view, key, old| {
+        let stopped = before.withheld_routes();
+        let [former, description] =
+            [&before, &*self].map(|draft| draft.description(|r| !stopped.contains(&r.name)));
+        let (former, view) = (former.destinations(), description.destinations());
+        let servers = &before.provider.servers;
+
+        let follow = |key: &CredentialKey| {
+            let old = old_view.server_of(key).into_owned();
+            let former = former.described_server(key, servers);
+            if !old_view.includes_all(&former, &old) {
+                return old;
+            }
+
             // The provider's address says nothing about a key that has its own.
-            let mut inferred = view.infer_server(key);
-            if let Some(url) = before.provider.config.get(&server_setting(key)) {
-                let mut own_server = view.server_with_routes(key, url, |_| true);
-                own_server.extend(old.cloned().unwrap_or_default());
-                inferred = view.intersection(&inferred, &own_server);
+            let mut inferred = view.described_server(key, servers);
+            if let Some(mut own) = view.own_server(key) {
+                own.extend(old.clone());
+                inferred = view.intersection(&inferred, &own);
             }
 
             // A host that a new value has left stays in the settings, so it is still inferred.
-            if let Some(old) = old {
-                let former = old_view.infer_server(key);
-                inferred.hosts.retain(|host| {
-                    !former.hosts.contains(host) || old_view.includes(old, &host.into())
-                });
-            }
+            inferred.hosts.retain(|host| {
+                !former.hosts.contains(host) || old_view.includes(&old, &host.into())
+            });
 
-            // Follow the inference, unless that would turn a list of hosts into the vendor.
-            let Some(old) = old.filter(|old| inferred.is_vendor && !old.is_vendor) else {
-                return inferred;
-            };
-
-            // A key that had all endpoints of the profile, and still has them, also gets new ones.
-            let old_endpoints = old_view.endpoints_of(old);
+            // A list of hosts becomes the vendor only if it had all endpoints, and still has them.
+            let old_endpoints = old_view.endpoints_of(&old);
             let has_all_endpoints = !old_endpoints.is_empty()
                 && old_view.endpoints.iter().all(|endpoint| {
                     old_endpoints.contains(endpoint) && has_host(&view.endpoints, endpoint)
                 });
-            if has_all_endpoints {
-                inferred
-            } else {
-                old.clone()
+            if inferred.is_vendor && !old.is_vendor && !has_all_endpoints {
+                return old;
             }
-        });
+            inferred
+        };
+        let keys = before.provider.credentials.iter();
+        self.provider.servers = keys.map(|key| (key.clone(), follow(key))).collect();
     }
 
-    /// The routes whose address is not the stored server of their credentials. The inference must
-    /// ignore them, or a later change could make them work again by accident.
+    /// The routes whose address is not the stored server of their credentials.
     pub fn withheld_routes(&self) -> BTreeSet<Name> {
         let view = self.destinations();
         let withheld = view.routes.iter().filter(|r| r.conflict.is_some());
         withheld.map(|routed| routed.route.name.clone()).collect()
     }
 
-    /// A copy on which to run the inference: it has no stored servers, and only the routes for
-    /// which `counts` is true. A stopped route still names the server of its unchanged keys.
-    pub(super) fn evidence(&self, counts: impl Fn(&Route) -> bool) -> Self {
+    /// A copy without stored servers, and with only the routes for which `counts` is true.
+    pub(super) fn description(&self, counts: impl Fn(&Route) -> bool) -> Self {
         let mut copy = self.clone();
-        let view = self.destinations();
-        copy.provider
-            .config
-            .extend(view.settings_of_stopped_vendor_routes());
-        copy.provider
-            .config
-            .extend(view.settings_of_stopped_routes());
         copy.provider.servers = KeyServers::default();
         copy.routes.retain(counts);
         copy
     }
 
-    /// Sets the server of each credential to the result of `rule`. Its arguments are the
-    /// destinations as inferred without the `ignored` routes, the credential, and its server so
-    /// far.
-    fn decide(
-        &mut self,
-        ignored: &BTreeSet<Name>,
-        rule: impl Fn(&ProviderDestinations<'_>, &CredentialKey, Option<&KeyServer>) -> KeyServer,
-    ) {
-        if !self.stores_servers {
-            return;
-        }
-        let evidence = self.evidence(|route| !ignored.contains(&route.name));
-        let view = evidence.destinations();
-
-        let old = &self.provider.servers;
-        let keys = self.provider.credentials.iter();
-        self.provider.servers = keys
-            .map(|key| (key.clone(), rule(&view, key, old.get(key))))
-            .collect();
-    }
-}
-
-impl ProviderDestinations<'_> {
-    /// The server at `url`, and those of the key's routes that count.
-    fn server_with_routes(
-        &self,
-        key: &CredentialKey,
-        url: &str,
-        counts: impl Fn(&Route) -> bool,
-    ) -> KeyServer {
-        let mut server = self.server_at_url(key, url);
-        let routes = self.routes_with(key).filter(|routed| counts(routed.route));
-        for api in routes.flat_map(|routed| &routed.api) {
-            server.extend(self.server_at_api(key, api));
-        }
-        server
-    }
-
-    /// The part of the server `old` that is still inferred for the credential. Without `old`, the
-    /// whole inferred server. `servers` are those of all credentials so far.
-    fn remaining_server(
-        &self,
-        key: &CredentialKey,
-        old: Option<&KeyServer>,
-        servers: &KeyServers,
-    ) -> KeyServer {
-        let mut inferred = self.infer_server(key);
-        let Some(old) = old else {
-            return inferred;
-        };
-        if let Some(gateway) = self.gateway_named_for(key, servers) {
-            inferred.extend(with_hosts(&gateway.addresses));
-        }
-        self.intersection(old, &inferred)
-    }
-
-    /// The gateway at the base URL, if the credential is there, and not by a mere assumption: its
-    /// setting `server.KEY` agrees, or the base URL can be meant for no other credential. The
-    /// credential then stays there while a route sends it elsewhere.
-    pub(super) fn gateway_named_for(
-        &self,
-        key: &CredentialKey,
-        servers: &KeyServers,
-    ) -> Option<&ModelApi> {
-        let gateway = self.base_url.as_ref().filter(|api| api.is_gateway)?;
-        let is_there = |key: &CredentialKey| {
-            let server = servers.get(key);
-            server.is_some_and(|server| self.foreign_address(server, gateway).is_none())
-        };
-        let is_named = match self.provider.config.get(&server_setting(key)) {
-            Some(url) => self.includes_url(&with_hosts(&gateway.addresses), url),
-            None => {
-                let mut all = self.provider.credentials.iter();
-                all.all(|other| other == key || !is_there(other))
-            }
-        };
-        (is_named && is_there(key)).then_some(gateway)
-    }
-
-    pub(super) fn intersection(&self, a: &KeyServer, b: &KeyServer) -> KeyServer {
-        let mut hosts = Vec::from_iter(a.hosts.iter().chain(&b.hosts).map(Binding::from));
-        hosts.retain(|host| self.includes(a, host) && self.includes(b, host));
-        KeyServer {
-            is_vendor: a.is_vendor && b.is_vendor,
-            ..with_hosts(&hosts)
-        }
-    }
-}
-
-/// What `new` has, and `old` lacks.
-fn difference(new: &KeyServer, old: &KeyServer) -> KeyServer {
-    let mut hosts = new.hosts.clone();
-    hosts.retain(|host| !old.hosts.contains(host));
-    KeyServer {
-        is_vendor: new.is_vendor && !old.is_vendor,
-        hosts,
+    /// The server of a credential for which only the provider's address counts.
+    pub(super) fn address(&self, key: &CredentialKey) -> KeyServer {
+        let mut copy = self.description(|_| false);
+        let config = &mut copy.provider.config;
+        config.retain(|name, _| !name.starts_with(SERVER_PREFIX) && name != ALLOW_VENDOR_HOSTS);
+        copy.destinations().infer_server(key)
     }
 }

@@ -7,15 +7,12 @@
 
 use std::collections::BTreeMap;
 
-use super::{
-    ALLOW_VENDOR_HOSTS, Choice, Draft, PairChange, ProviderDestinations, ProviderEdit, Supplied,
-    has_host, origin_of, server_setting,
-};
+use super::changes::PairChange;
+use super::decision::Supplied;
+use super::draft::Draft;
+use super::{ALLOW_VENDOR_HOSTS, ProviderDestinations, has_host, origin_of, server_setting};
 use crate::id::CredentialKey;
-use crate::key_server::KeyServers;
 use crate::profile::binding::Binding;
-use crate::provider::Route;
-use crate::state::State;
 
 /// The settings of an exported provider. Its stopped routes are not exported.
 pub struct Export {
@@ -27,18 +24,18 @@ pub struct Export {
 
 impl Draft<'_> {
     /// The settings with which the working routes give the same destinations in another cluster.
-    pub fn export(&self, state: &State) -> Export {
-        let stored = self.try_export(self.settings_that_suit_routes(), state);
-        let mut export = self.keep_keys_from_vendor(stored, state);
+    pub fn export(&self) -> Export {
+        let stored = self.try_export(self.settings_that_suit_routes());
+        let mut export = self.keep_keys_from_vendor(stored);
         for pair in export.differences.clone() {
-            export = self.name_server(export, &pair, state);
+            export = self.name_server(export, &pair);
         }
         export
     }
 
-    fn try_export(&self, config: BTreeMap<String, String>, state: &State) -> Export {
+    fn try_export(&self, config: BTreeMap<String, String>) -> Export {
         Export {
-            differences: self.differences_after_import(&config, state),
+            differences: self.differences_after_import(&config),
             config,
         }
     }
@@ -67,7 +64,7 @@ impl Draft<'_> {
 
     /// Sets `allow_vendor_hosts=false` if a key without any host would gain the vendor's. A stopped
     /// or deleted route can leave such a key, and no URL can express its server.
-    fn keep_keys_from_vendor(&self, export: Export, state: &State) -> Export {
+    fn keep_keys_from_vendor(&self, export: Export) -> Export {
         let view = self.destinations();
         let gains_vendor = |pair: &&PairChange| {
             let mut added = pair.added.iter();
@@ -85,18 +82,18 @@ impl Draft<'_> {
         config
             .entry(ALLOW_VENDOR_HOSTS.to_owned())
             .or_insert_with(|| false.to_string());
-        self.try_export(config, state)
+        self.try_export(config)
     }
 
     /// Sets `server.KEY` for a key with a `difference`, if that removes it, or at least keeps the key
     /// from gaining a host.
-    fn name_server(&self, export: Export, difference: &PairChange, state: &State) -> Export {
+    fn name_server(&self, export: Export, difference: &PairChange) -> Export {
         let Some(url) = self.destinations().url_of_server(&difference.key) else {
             return export;
         };
         let mut config = export.config.clone();
         config.insert(server_setting(&difference.key), url);
-        let named = self.try_export(config, state);
+        let named = self.try_export(config);
 
         let is_better = match named.differences.iter().find(|d| d.key == difference.key) {
             None => true,
@@ -105,28 +102,8 @@ impl Draft<'_> {
         if is_better { named } else { export }
     }
 
-    /// Whether `evermint apply` would make the same doubtful guess for `route` if its file named no
-    /// credential. Naming it would confirm the guess.
-    pub fn repeats_guess(&self, route: &Route) -> bool {
-        let mut without = self.clone();
-        without.routes.retain(|other| other.name != route.name);
-        let unnamed = Route {
-            credential: None,
-            is_doubtful: false,
-            ..route.clone()
-        };
-        matches!(
-            without.destinations().choose_credential(&unnamed),
-            Ok(Choice::Doubtful { default, .. }) if route.token(&self.provider) == Some(&default)
-        )
-    }
-
     /// Creates the provider anew with `config` and its working routes, and compares the hosts.
-    fn differences_after_import(
-        &self,
-        config: &BTreeMap<String, String>,
-        state: &State,
-    ) -> Vec<PairChange> {
+    fn differences_after_import(&self, config: &BTreeMap<String, String>) -> Vec<PairChange> {
         let withheld = self.withheld_routes();
         let mut routes = self.routes.clone();
         routes.retain(|route| {
@@ -136,25 +113,26 @@ impl Draft<'_> {
                 .all(|key| self.provider.credentials.contains(key));
             has_token && !withheld.contains(&route.name)
         });
-        for route in &mut routes {
-            route.is_doubtful = route.is_doubtful && self.repeats_guess(route);
-        }
-        routes.sort_by_key(|route| (route.upstream.url.is_some(), route.is_doubtful));
+        routes.sort_by_key(|route| route.upstream.url.is_some());
 
-        let mut imported = self.clone();
-        imported.routes.clear();
-        imported.provider.config.clear();
-        imported.provider.servers = KeyServers::default();
-        let edit = ProviderEdit {
-            config: config.clone(),
-            credentials: self.provider.credentials.clone(),
-            refreshes: self.refreshes().clone(),
+        let mut imported = self.description(|_| false);
+        imported.provider.config.clone_from(config);
+        let mut empty = imported.clone();
+        empty.provider.config.clear();
+        empty.provider.credentials.clear();
+
+        let mut supplied = Supplied {
+            settings: config.keys().cloned().collect(),
+            is_declaration: true,
+            ..Supplied::default()
         };
-        imported.change_settings(edit, &Supplied::default());
+        imported.decide(&empty, &supplied);
         for route in routes {
             // A route that would be refused shows as a host that its credential loses.
-            if !imported.destinations().needs_url(&route, route.is_doubtful) {
-                imported.change_route(&route.name.clone(), Some(route), state);
+            if !imported.needs_url(&route, &supplied) {
+                supplied.routes.insert(route.name.clone());
+                imported.routes.push(route);
+                imported.decide(&empty, &supplied);
             }
         }
 
@@ -176,13 +154,8 @@ impl Draft<'_> {
 impl ProviderDestinations<'_> {
     /// A URL that names the server of a credential in `server.KEY`.
     fn url_of_server(&self, key: &CredentialKey) -> Option<String> {
-        let server = self.server_of(key);
-        let mut hosts = self.endpoints_of(&server);
-        hosts.extend(server.hosts.iter().map(Binding::from));
-        hosts
-            .iter()
-            .find(|own| !own.host.contains('*'))
-            .map(origin_of)
+        let host = self.host_of_server(&self.server_of(key))?;
+        (!host.host.contains('*')).then(|| origin_of(&host))
     }
 }
 

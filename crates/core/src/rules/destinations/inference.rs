@@ -37,7 +37,11 @@ impl ProviderDestinations<'_> {
         if self.routes_with(key).any(|routed| routed.route.is_doubtful) {
             let routes = self.routes.iter().map(|routed| routed.route);
             let certain = Vec::from_iter(routes.filter(|route| !route.is_doubtful));
-            server.extend(self.with_routes(self.provider, certain).infer_server(key));
+            let refreshes = self.refreshes.clone();
+            let (catalog, profile) = (self.catalog, self.profile);
+            let view =
+                ProviderDestinations::new(catalog, profile, self.provider, refreshes, certain);
+            server.extend(view.infer_server(key));
         }
         server
     }

@@ -5,8 +5,8 @@
 //! Bundles, routes, permission checks and the views of a provider all take their destinations from
 //! here.
 //!
-//! A [`Draft`] decides the servers when a change is planned, with the rules in `inference` and
-//! `new_value`.
+//! When a change is planned, `decision.rs` decides the servers of a [`Draft`]. `inference.rs` stands
+//! in for a server that is not stored.
 //! `docs/internals/destinations.md` describes the design.
 //!
 //! Terms in this folder:
@@ -21,20 +21,20 @@
 
 mod changes;
 mod choice;
+mod decision;
+mod description;
 mod draft;
 mod export;
 mod inference;
-mod new_value;
-mod portable;
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 pub use self::changes::{ForeignHost, PairChange};
 pub use self::choice::{Choice, NoChoice};
+pub use self::decision::{Remark, Supplied};
 pub use self::draft::{Draft, ProviderEdit};
 pub use self::export::Export;
-pub use self::new_value::{Remark, Supplied};
 use crate::credential::{Credential, RefreshConfig};
 use crate::environment::base_url;
 use crate::id::{CredentialKey, Name, ProfileId};
@@ -544,6 +544,17 @@ impl<'a> ProviderDestinations<'a> {
         is_gateway && self.routes.is_empty() && !self.allows_vendor()
     }
 
+    /// The base URL, if it is on loopback and the server of the credential `key`.
+    pub(crate) fn local_gateway(&self, key: &CredentialKey) -> Option<Binding> {
+        let address = self.base_url.as_ref()?.addresses.first()?;
+        let key = &key.base();
+        let is_server = is_loopback(&address.host)
+            && self.profile?.endpoints.iter().all(|e| e.policy.is_empty())
+            && self.is_for_base_url(key, address)
+            && self.includes(&self.server_of(key), address);
+        is_server.then(|| address.clone())
+    }
+
     /// Whether there is no endpoint at which placeholders could be replaced.
     pub(crate) fn has_no_endpoint(&self) -> bool {
         self.endpoints.is_empty() && self.base_endpoint.is_none()
@@ -570,13 +581,6 @@ impl ModelApi {
             addresses,
             is_gateway: is_entered && !is_at_vendor,
         }
-    }
-
-    /// Whether one of its addresses has the host and the port of one of `bindings`.
-    fn is_among(&self, bindings: &[Binding]) -> bool {
-        self.addresses
-            .iter()
-            .any(|address| has_host(bindings, address))
     }
 }
 
@@ -648,7 +652,7 @@ fn has_host(bindings: &[Binding], address: &Binding) -> bool {
 }
 
 /// The HTTPS URL with the host and the port of `address`.
-fn origin_of(address: &Binding) -> String {
+pub fn origin_of(address: &Binding) -> String {
     format!("https://{}", authority_of(address))
 }
 

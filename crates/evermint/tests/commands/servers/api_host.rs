@@ -55,7 +55,7 @@ async fn a_rotation_keeps_both_the_api_host_and_the_base_url() {
 async fn a_file_takes_a_routed_key_to_its_new_api_host_beside_another_key() {
     let team = Team::start().await;
     team.create(
-        "--type generic-oauth2 --credential KEY=old --credential SPARE_KEY=spare \
+        "--type generic-oauth2 --credential KEY=old --add-credential SPARE_KEY=spare \
          --config API_HOST=old.example",
     );
     team.0.write("spare", "spare");

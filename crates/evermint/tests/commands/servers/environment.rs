@@ -48,26 +48,23 @@ async fn a_key_from_the_environment_brings_its_server() {
         "OPENAI_API_KEY=new OPENAI_BASE_URL={GATEWAY} provider update llm --from-existing"
     ));
     assert_eq!(team.routes(), ["inference.local new llm.corp.example"]);
-    let unsure = team.ok("OPENAI_API_KEY=newer provider update llm --from-existing");
-    assert!(
-        unsure.err.contains("$OPENAI_BASE_URL is not set"),
-        "{unsure:#?}"
+    team.refused(
+        "OPENAI_API_KEY=newer provider update llm --from-existing",
+        "$OPENAI_BASE_URL is not set",
     );
     team.0.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_key_from_the_environment_without_a_server_gets_a_warning_about_the_gateway_of_a_route() {
+async fn a_key_from_the_environment_without_a_server_does_not_reach_the_gateway_of_a_route() {
     let team = Team::with_vendor().await;
     let update = "OPENAI_API_KEY=new provider update llm --from-existing";
     assert!(!team.ok(update).err.contains("warning"));
 
-    team.ok(&format!("{CHAT} --url {GATEWAY}"));
-    let updated = team.ok(update);
-    assert!(
-        updated.err.contains("llm.corp.example") && updated.err.contains("may be the vendor's"),
-        "{updated:#?}"
-    );
+    team.ok(&format!(
+        "{CHAT} --url {GATEWAY} --credential-key OPENAI_API_KEY"
+    ));
+    team.refused(update, "may be the vendor's");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -118,17 +115,14 @@ async fn an_imported_base_url_of_openai_gains_no_version() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_key_beside_a_plain_http_url_is_imported_but_kept_from_the_vendor() {
+async fn a_key_beside_a_plain_http_url_is_refused() {
     let team = Team::start().await;
     let variables = "OPENAI_API_KEY=own OPENAI_BASE_URL=http://litellm.internal:4000/v1";
-    for command in ["create llm --type openai", "update llm"] {
-        let imported = team.ok(&format!("{variables} provider {command} --from-existing"));
-        assert!(
-            imported.err.contains("routes.allow_http_networks"),
-            "{imported:#?}"
-        );
+    team.create("--type openai --credential OPENAI_API_KEY=old");
+    for command in ["create other --type openai", "update llm"] {
+        let line = format!("{variables} provider {command} --from-existing");
+        team.refused(&line, "routes.allow_http_networks");
     }
-    team.ok("sandbox create box --provider llm");
     assert_eq!(team.hosts_with("own"), BTreeSet::new());
     team.0.stop().await;
 }
@@ -152,7 +146,7 @@ async fn a_further_key_from_the_environment_does_not_take_the_first_one_to_its_g
 async fn a_key_gets_its_base_url_although_a_setting_names_the_same_server() {
     let team = Team::start().await;
     team.create(&format!(
-        "--type openai --credential OPENAI_API_KEY=old --credential SPARE_KEY=spare \
+        "--type openai --credential OPENAI_API_KEY=old --add-credential SPARE_KEY=spare \
          --config server.OPENAI_API_KEY={GATEWAY}"
     ));
     let update = format!("OPENAI_BASE_URL={GATEWAY} provider update llm --from-existing");
@@ -177,7 +171,7 @@ async fn a_key_gets_its_base_url_although_a_setting_names_the_same_server() {
 async fn the_header_key_of_a_stopped_route_does_not_keep_a_key_from_its_base_url() {
     const OTHER: &str = "https://eu.corp.example/v1";
     let team = Team::start().await;
-    team.create("--type openai --credential OPENAI_API_KEY=old --credential TEAM_KEY=team");
+    team.create("--type openai --credential OPENAI_API_KEY=old --add-credential TEAM_KEY=team");
     team.ok(&format!(
         "{CHAT} --url {GATEWAY} --header x-team:{{TEAM_KEY}}"
     ));
@@ -250,29 +244,21 @@ async fn an_import_needs_no_scope_for_routes() {
     team.0.stop().await;
 }
 
-/// The conditions are those of `_base_url.py` and `_api_client.py` in google-genai 3.12.
 #[tokio::test(flavor = "multi_thread")]
-async fn googles_base_url_for_vertex_counts_in_that_mode_only() {
+async fn a_general_or_contradicting_variable_names_no_server() {
     let team = Team::start().await;
-    let (on, off) = (
-        "GOOGLE_GENAI_USE_VERTEXAI=True",
-        "GOOGLE_GENAI_USE_ENTERPRISE=false",
-    );
+    let create = "provider create p --from-existing --type";
+    #[rustfmt::skip]
     let rows = [
-        (on.to_owned(), GATEWAY, false),
-        ("GOOGLE_GENAI_USE_ENTERPRISE=1".to_owned(), GATEWAY, false),
-        (format!("{on} {off}"), GATEWAY, true),
-        (String::new(), GATEWAY, true),
-        (on.to_owned(), "https://aiplatform.googleapis.com", true),
+        ("gemini", "GOOGLE_API_KEY=own", "GOOGLE_VERTEX_BASE_URL", "https://aiplatform.googleapis.com"),
+        ("bedrock", "AWS_BEARER_TOKEN_BEDROCK=own", "AWS_ENDPOINT_URL", "https://bedrock-runtime.us-east-1.amazonaws.com"),
+        ("openai", "OPENAI_API_KEY=own OPENAI_BASE_URL=https://eu.corp.example/v1", "OPENAI_API_BASE", "https://eu.corp.example/v1"),
     ];
-    for (n, (mode, url, is_googles)) in rows.into_iter().enumerate() {
-        let created = team.ok(&format!(
-            "{mode} GOOGLE_API_KEY=own GOOGLE_VERTEX_BASE_URL={url} \
-             provider create p{n} --type gemini --from-existing -o json"
-        ));
-        let created: Value = serde_json::from_str(&created.out).unwrap();
-        let hosts = created["provider"]["credentials"][0]["destinations"].to_string();
-        assert_eq!(hosts.contains("googleapis.com"), is_googles, "{mode} {url}");
+    for (kind, variables, other, harmless) in rows {
+        let line = |url| format!("{variables} {other}={url} {create} {kind}");
+        team.refused(&line(GATEWAY), &format!("env -u {other}"));
+        team.ok(&line(harmless));
+        team.ok("provider delete p");
     }
     team.0.stop().await;
 }

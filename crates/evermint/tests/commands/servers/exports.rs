@@ -5,18 +5,18 @@ use std::collections::BTreeSet;
 use super::{CHAT, GATEWAY, Team, static_key};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_export_does_not_confirm_the_guessed_key_of_a_route() {
-    let team = Team::with_vendor().await;
-    team.ok("provider update llm --credential OTHER_KEY=other");
-    team.ok(&format!(
-        "inference set corp --provider llm --model m --url {GATEWAY}"
-    ));
+async fn an_export_keeps_a_key_at_the_gateway_of_its_deleted_route() {
+    let team = Team::start().await;
+    team.create("--type openai --credential OPENAI_API_KEY=old");
+    team.ok(&format!("{CHAT} --url {GATEWAY}"));
+    team.ok("inference delete inference.local");
 
-    let exported = team.ok("export");
-    assert!(exported.err.contains("which is a guess"), "{exported:#?}");
-    assert!(!exported.out.contains("credential_key: "), "{exported:#?}");
-    team.0.write("file.yaml", &exported.out);
-    team.ok("diff -f file.yaml");
+    team.0.write("file.yaml", &team.ok("export").out);
+    team.ok("sandbox delete box");
+    team.ok("provider delete llm");
+    team.ok("LLM_OPENAI_API_KEY=new apply -f file.yaml");
+    assert_eq!(team.hosts_with("new"), BTreeSet::new());
+    team.ok(&format!("{CHAT} --url {GATEWAY}"));
     team.0.stop().await;
 }
 
@@ -40,7 +40,7 @@ async fn an_export_applies_although_the_setting_for_a_server_names_a_second_rout
 #[tokio::test(flavor = "multi_thread")]
 async fn an_export_applies_although_routes_name_a_removed_credential() {
     let team = Team::start().await;
-    team.create("--type openai --credential OPENAI_API_KEY=old --credential TEAM_KEY=team");
+    team.create("--type openai --credential OPENAI_API_KEY=old --add-credential TEAM_KEY=team");
     team.ok(&format!("{CHAT} --header x-team:{{TEAM_KEY}}"));
     team.ok("inference set own --provider llm --model m --credential-key TEAM_KEY");
     team.apply(&static_key(""));
@@ -57,8 +57,10 @@ async fn an_export_applies_although_routes_name_a_removed_credential() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_export_without_its_stopped_route_gives_the_vendor_no_further_key() {
     let team = Team::start().await;
-    team.create("--type openai --credential OPENAI_API_KEY=old --credential SPARE_KEY=spare");
-    team.ok(&format!("{CHAT} --url {GATEWAY}"));
+    team.create("--type openai --credential OPENAI_API_KEY=old --add-credential SPARE_KEY=spare");
+    team.ok(&format!(
+        "{CHAT} --url {GATEWAY} --credential-key OPENAI_API_KEY"
+    ));
     team.ok("provider update llm --credential OPENAI_API_KEY=new --config server.OPENAI_API_KEY=https://api.openai.com/v1");
 
     team.0.write("file.yaml", &team.ok("export").out);
@@ -74,7 +76,7 @@ async fn an_export_without_its_stopped_route_gives_the_vendor_no_further_key() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_export_keeps_a_route_to_the_vendor_beside_a_key_without_a_host() {
     let team = Team::start().await;
-    team.create("--type openai --credential OPENAI_API_KEY=old --credential SPARE_KEY=spare");
+    team.create("--type openai --credential OPENAI_API_KEY=old --add-credential SPARE_KEY=spare");
     let route = format!("{CHAT} --credential-key OPENAI_API_KEY");
     team.ok(&format!("{route} --url {GATEWAY}"));
     team.ok(&format!("{route} --url https://api.openai.com/v1"));

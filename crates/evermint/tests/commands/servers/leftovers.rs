@@ -10,7 +10,7 @@ async fn an_unchanged_base_url_at_the_vendor_does_not_get_the_new_key_of_a_gatew
     for name in ["OPENAI_API_KEY", "OLD_KEY"] {
         let team = Team::start().await;
         team.create(&format!(
-            "--type openai --credential {name}=old --config base_url=https://api.openai.com/v1"
+            "--type openai --add-credential {name}=old --config base_url=https://api.openai.com/v1"
         ));
         let applied = team.apply(&(static_key(AT_VENDOR) + &route_to_gateway("corp")));
         assert_eq!(applied.code, Some(0), "{applied:#?}");
@@ -39,7 +39,7 @@ async fn nor_does_it_get_that_key_from_a_first_file_or_from_commands() {
     );
     team.ok("provider update llm --credential OPENAI_API_KEY=new");
     team.ok(&format!(
-        "inference set corp --provider llm --model m --url {GATEWAY} --no-check"
+        "inference set corp --provider llm --model m --url {GATEWAY} --credential-key OPENAI_API_KEY"
     ));
     assert_eq!(team.routes(), ["corp new llm.corp.example"]);
     assert!(team.hosts_with("new").is_empty());
@@ -106,12 +106,9 @@ async fn the_key_of_another_azure_resource_does_not_go_to_the_stored_endpoint() 
     let update = "provider update llm --credential AZURE_OPENAI_API_KEY=new --config";
     let remedy = "endpoint=https://other.openai.azure.cn";
 
-    let refused = team.run(&format!("{update} resource=other"));
-    assert!(refused.err.contains(remedy), "{refused:#?}");
+    team.refused(&format!("{update} resource=other"), remedy);
+    team.refused("provider update llm --config resource=other", remedy);
     assert!(team.hosts_with("new").is_empty());
-
-    let warned = team.ok("provider update llm --config resource=other");
-    assert!(warned.err.contains(remedy), "{warned:#?}");
 
     team.ok(&format!("{update} {remedy}"));
     let hosts = team.hosts_with("new");

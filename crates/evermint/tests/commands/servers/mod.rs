@@ -4,10 +4,11 @@ mod api_host;
 mod environment;
 mod exports;
 mod leftovers;
+mod names;
 mod own_issuer;
 mod profiles;
+mod rules;
 mod stopped_routes;
-mod unused_settings;
 mod whole_runs;
 
 use std::collections::BTreeSet;
@@ -68,6 +69,15 @@ impl Team {
     fn ok(&self, line: &str) -> CommandResult {
         let ran = self.run(line);
         assert_eq!(ran.code, Some(0), "{line}: {ran:#?}");
+        ran
+    }
+
+    /// Runs a command that has to fail with `reason`.
+    #[track_caller]
+    fn refused(&self, line: &str, reason: &str) -> CommandResult {
+        let ran = self.run(line);
+        let is_refused = ran.code != Some(0) && ran.err.contains(reason);
+        assert!(is_refused, "{line}: {ran:#?}");
         ran
     }
 
@@ -278,21 +288,17 @@ async fn a_key_with_its_own_server_does_not_follow_the_address_of_its_provider()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_script_that_omits_the_key_of_a_route_gets_a_warning_and_no_check() {
+async fn a_script_has_to_choose_among_the_keys_for_a_new_gateway() {
     let team = Team::with_vendor().await;
-    team.ok("provider update llm --credential OTHER_KEY=other");
-    let set = team.ok("EVERMINT_NO_CHECK=false inference set corp --provider llm --model m --url http://127.0.0.1:9/v1");
-    for part in [
-        "sends OPENAI_API_KEY",
-        "--credential-key OTHER_KEY",
-        "the check was skipped",
-    ] {
-        assert!(set.err.contains(part), "{part}: {set:#?}");
-    }
+    team.ok("provider update llm --add-credential OTHER_KEY=other");
+    let set = "inference set corp --provider llm --model m --url http://127.0.0.1:9/v1";
+    team.refused(
+        &format!("EVERMINT_NO_CHECK=false {set}"),
+        "--credential-key",
+    );
     assert!(!team.ok("audit export").out.contains("read-token"));
 
-    // The correction leaves no trace of the guess.
-    team.ok("inference set corp --provider llm --model m --url http://127.0.0.1:9/v1 --credential-key OTHER_KEY");
+    team.ok(&format!("{set} --credential-key OTHER_KEY"));
     team.ok("inference delete inference.local");
     assert!(team.hosts_with("old").contains("api.openai.com"));
     team.0.stop().await;
@@ -301,7 +307,7 @@ async fn a_script_that_omits_the_key_of_a_route_gets_a_warning_and_no_check() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_file_that_drops_the_key_of_a_route_changes_nothing() {
     let team = Team::start().await;
-    team.create("--type openai --credential OPENAI_API_KEY=team --credential BATCH_KEY=batch");
+    team.create("--type openai --credential OPENAI_API_KEY=team --add-credential BATCH_KEY=batch");
     team.apply("routes: [{provider: llm, model: m, credential_key: BATCH_KEY}]");
     let applied = team.apply("routes: [{provider: llm, model: m}]");
     assert!(
@@ -404,7 +410,7 @@ async fn a_rotation_with_a_new_path_stops_no_route_but_a_new_host_does() {
     ));
     team.ok(&format!("{CHAT} --url {GATEWAY}"));
     team.ok(&format!(
-        "inference set eu --provider llm --model m --url {REGION}"
+        "inference set eu --provider llm --model m --url {REGION} --credential-key OPENAI_API_KEY"
     ));
 
     let update =
@@ -506,14 +512,14 @@ async fn a_repeated_base_url_takes_back_a_key_although_another_key_is_there() {
     team.create(&format!(
         "--type openai --config base_url={VENDOR} \
          --credential OPENAI_API_KEY=old --config server.OPENAI_API_KEY={GATEWAY} \
-         --credential BATCH_KEY=batch --config server.BATCH_KEY={VENDOR}"
+         --add-credential BATCH_KEY=batch --config server.BATCH_KEY={VENDOR}"
     ));
     team.ok(&format!("{CHAT} --url {GATEWAY}"));
     let update = format!("provider update llm --config base_url={VENDOR} --credential");
 
     // With both keys, the address is that of the key which is there.
     team.ok(&format!(
-        "{update} OPENAI_API_KEY=rotated --credential BATCH_KEY=batch"
+        "{update} OPENAI_API_KEY=rotated --add-credential BATCH_KEY=batch"
     ));
     assert_eq!(team.routes(), ["inference.local rotated llm.corp.example"]);
 
@@ -536,7 +542,7 @@ async fn a_rotation_that_repeats_its_resource_stops_no_route() {
     ));
     for name in ["east", "west"] {
         team.ok(&format!(
-            "inference set {name} --provider llm --model m --url {}",
+            "inference set {name} --provider llm --model m --url {} --credential-key AZURE_OPENAI_API_KEY",
             url(name)
         ));
     }
@@ -558,7 +564,9 @@ async fn a_deleted_route_to_the_vendor_does_not_replace_the_named_gateway() {
     team.create(&format!(
         "--type openai --credential OPENAI_API_KEY=old --config server.OPENAI_API_KEY={GATEWAY}"
     ));
-    team.ok(&format!("{CHAT} --url https://api.openai.com/v1"));
+    team.ok(&format!(
+        "{CHAT} --url https://api.openai.com/v1 --credential-key OPENAI_API_KEY"
+    ));
     team.ok("inference delete inference.local");
 
     assert_eq!(team.hosts_with("old"), BTreeSet::new());
@@ -567,24 +575,22 @@ async fn a_deleted_route_to_the_vendor_does_not_replace_the_named_gateway() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_rotation_gets_a_warning_if_its_repeated_server_has_none_of_its_routes() {
-    const WARNING: &str = "goes to its routes, although the setting server.OPENAI_API_KEY";
+async fn a_rotation_that_repeats_its_server_keeps_a_route_to_another() {
     let team = Team::start().await;
+    let key = "--credential OPENAI_API_KEY";
     let server = format!("--config server.OPENAI_API_KEY={GATEWAY}");
-    let rotate = |value| {
-        let update = format!("provider update llm --credential OPENAI_API_KEY={value} {server}");
-        team.ok(&update).err
-    };
-    team.create(&format!(
-        "--type openai --credential OPENAI_API_KEY=old {server}"
-    ));
+    team.create(&format!("--type openai {key}=old {server}"));
 
-    team.ok("inference set eu --provider llm --model m --url https://eu.corp.example/v1");
-    assert!(rotate("new").contains(WARNING));
-    assert_eq!(team.routes(), ["eu new eu.corp.example"]);
-
+    team.ok("inference set eu --provider llm --model m --url https://eu.corp.example/v1 --credential-key OPENAI_API_KEY");
+    team.ok(&format!("provider update llm {key}=new {server}"));
     team.ok(&format!("{CHAT} --url {GATEWAY}"));
-    assert!(!rotate("newer").contains(WARNING));
+    assert_eq!(
+        team.routes(),
+        [
+            "eu new eu.corp.example",
+            "inference.local new llm.corp.example"
+        ]
+    );
     team.0.stop().await;
 }
 
@@ -592,7 +598,7 @@ async fn a_rotation_gets_a_warning_if_its_repeated_server_has_none_of_its_routes
 async fn a_file_needs_no_url_for_a_new_header_key_at_its_base_url() {
     let team = Team::start().await;
     team.create(&format!(
-        "--type openai --credential OPENAI_API_KEY=new --credential TEAM_KEY=team \
+        "--type openai --credential OPENAI_API_KEY=new --add-credential TEAM_KEY=team \
          --config base_url={GATEWAY} --config server.TEAM_KEY=https://eu.corp.example/v1"
     ));
     team.0.write("team", "second");

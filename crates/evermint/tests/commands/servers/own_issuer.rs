@@ -58,7 +58,6 @@ async fn the_vendors_issuer_gets_no_secret_of_a_provider_with_its_own_server() {
         format!("{create} github-app {app} --config GITHUB_HOST=corp.example"),
         format!("{create} github-user {grant}"),
         format!("{create} gitlab {grant}"),
-        format!("{create} gitlab {}", grant.replace("server.T", "base_url")),
         format!("{create} bitbucket {grant}"),
         format!("{create} atlassian {grant}"),
     ] {
@@ -148,11 +147,29 @@ async fn a_secret_that_confirms_its_issuer_changes_no_setting() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_route_or_an_address_on_loopback_leaves_the_issuer_open() {
+    let (team, requests) = with_issuers(&[IAM], TOKEN).await;
+    let create = "provider create p --type watsonx --credential api_key=own --config";
+    for url in ["https://localhost:8443", "https://cpd.apps.ibm.com"] {
+        team.refused(&format!("{create} base_url={url}"), "--token-url");
+    }
+
+    team.create("--type watsonx --credential api_key=first");
+    team.ok("inference set --provider llm --model m --url https://cpd.example/v1");
+    team.refused(
+        "provider update llm --credential api_key=own",
+        "--token-url",
+    );
+    assert!(!requests.lock().unwrap().concat().contains("=own"));
+    team.0.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_unused_setting_is_no_server() {
     let (team, _) = with_issuers(&["https://gitlab.com/oauth/token"], TOKEN).await;
     team.create(
         "--type gitlab --config client_id=a --credential client_secret=b --credential refresh_token=c \
-         --config redirect_url=https://app.example/back --config runbook_url=https://wiki.example",
+         --config x-redirect-url=https://app.example/back --config x-runbook-url=https://wiki.example",
     );
     assert!(team.hosts_with("minted").contains("gitlab.com"));
     team.0.stop().await;
@@ -172,6 +189,7 @@ async fn the_secret_for_a_national_cloud_does_not_reach_the_public_entra() {
 
     let government = "authority_host=login.microsoftonline.us";
     let china = "authority_host=login.partner.microsoftonline.cn";
+    let public = "authority_host=login.microsoftonline.com";
     for (cloud, setting) in [("us", government), ("cn", china)] {
         let ran = team.run(&create(cloud));
         assert!(ran.code != Some(0) && ran.err.contains(setting), "{ran:#?}");
@@ -188,6 +206,13 @@ async fn the_secret_for_a_national_cloud_does_not_reach_the_public_entra() {
             government,
         ),
         ("azure-management", "vault.azure.cn", china),
+        ("microsoft-graph", "acme.sharepoint.us", government),
+        ("microsoft-graph", "graph.svc.sovcloud.fr", public),
+        (
+            "microsoft-graph",
+            "api-gcc.securitycenter.microsoft.us",
+            public,
+        ),
         (
             "azure-management",
             "acme.crm.microsoftdynamics.us",
@@ -208,6 +233,11 @@ async fn the_secret_for_a_national_cloud_does_not_reach_the_public_entra() {
         "provider create public --type microsoft-graph --scope https://graph.microsoft.com/.default \
          --config tenant_id=t --config client_id=c --credential client_secret=made-up",
     );
+    team.ok(&format!(
+        "provider create gcc --type microsoft-graph --config {public} --config tenant_id=t --config client_id=c \
+         --scope https://api-gcc.securitycenter.microsoft.us/.default --credential client_secret=made-up"
+    ));
+    team.ok("provider update gcc --credential client_secret=rotated");
     team.ok(&format!("{} --config {government}", create("us")));
     team.ok("provider update p --credential client_secret=rotated");
     team.0.stop().await;

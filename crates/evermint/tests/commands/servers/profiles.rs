@@ -71,7 +71,7 @@ async fn a_profile_does_not_give_the_providers_host_a_key_that_has_its_own_serve
         "--type generic-oauth2 --credential ACCESS_TOKEN=own --config API_HOST=api.corp.example",
     );
     team.ok(&format!(
-        "provider update llm --credential OTHER_KEY=other --config server.OTHER_KEY={GATEWAY}"
+        "provider update llm --add-credential OTHER_KEY=other --config server.OTHER_KEY={GATEWAY}"
     ));
 
     let profile = team.ok("provider profile export generic-oauth2").out;

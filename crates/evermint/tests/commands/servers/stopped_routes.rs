@@ -20,7 +20,7 @@ async fn a_route_that_is_not_in_the_file_does_not_take_the_new_key_to_the_old_se
     team.ok(&format!(
         "inference set corp --provider llm --model other --url {GATEWAY}"
     ));
-    team.ok("provider update llm --credential SPARE_KEY=spare");
+    team.ok("provider update llm --add-credential SPARE_KEY=spare");
     assert!(team.run(CHAT).err.contains("--url"));
     assert_eq!(team.routes(), ["corp new llm.corp.example"]);
     assert!(team.hosts_with("new").is_empty());
@@ -43,7 +43,9 @@ async fn a_route_that_is_not_in_the_file_does_not_take_the_new_key_to_the_old_se
         "{exported:#?}"
     );
 
-    team.ok(&format!("{CHAT} --url https://api.openai.com/v1"));
+    team.ok(&format!(
+        "{CHAT} --url https://api.openai.com/v1 --credential-key OPENAI_API_KEY"
+    ));
     assert_eq!(team.routes().len(), 2);
     team.0.stop().await;
 }
@@ -85,7 +87,7 @@ async fn the_header_key_of_a_deleted_route_does_not_follow_the_base_url_to_the_v
     const VENDOR: &str = "https://api.openai.com/v1";
     let team = Team::start().await;
     team.create(&format!(
-        "--type openai --credential OPENAI_API_KEY=old --credential TEAM_KEY=team --config base_url={GATEWAY}"
+        "--type openai --credential OPENAI_API_KEY=old --add-credential TEAM_KEY=team --config base_url={GATEWAY}"
     ));
     team.ok(&format!(
         "{CHAT} --url {GATEWAY} --header x-team:{{TEAM_KEY}}"
@@ -102,7 +104,7 @@ async fn the_header_key_of_a_deleted_route_does_not_follow_the_base_url_to_the_v
 #[tokio::test(flavor = "multi_thread")]
 async fn the_header_key_of_a_stopped_route_to_the_vendor_stays_there() {
     let team = Team::start().await;
-    team.create("--type openai --credential OPENAI_API_KEY=old --credential TEAM_KEY=team");
+    team.create("--type openai --credential OPENAI_API_KEY=old --add-credential TEAM_KEY=team");
     team.ok(&format!("{CHAT} --header x-team:{{TEAM_KEY}}"));
     team.ok(&format!(
         "provider update llm --credential OPENAI_API_KEY=new --config server.OPENAI_API_KEY={GATEWAY}"
@@ -156,10 +158,12 @@ async fn a_stopped_route_that_is_set_again_takes_the_key_of_its_server() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_route_that_takes_a_key_from_its_named_server_gets_a_warning() {
+async fn a_route_takes_a_key_from_its_named_server_only_by_name() {
     let (team, export) = after_a_fallback().await;
-    let set = team.ok(&format!("{CHAT} --url {GATEWAY}"));
-    assert!(set.err.contains("came with another server"), "{set:#?}");
+    team.refused(
+        &format!("{CHAT} --url {GATEWAY}"),
+        "--credential-key OPENAI_API_KEY",
+    );
 
     team.ok(&format!("{CHAT} --url https://api.openai.com/v1"));
     let applied = team.apply(&export).succeeds();
@@ -208,7 +212,7 @@ async fn a_file_that_changes_the_path_or_the_headers_leaves_a_route_stopped() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_file_for_an_earlier_key_gets_a_warning_after_its_route_was_changed_by_hand() {
+async fn a_file_for_an_earlier_key_is_refused_after_its_route_was_changed_by_hand() {
     let team = after_a_move().await;
     team.0
         .write("file.yaml", &route_to_gateway("inference.local"));
@@ -218,10 +222,8 @@ async fn a_file_for_an_earlier_key_gets_a_warning_after_its_route_was_changed_by
         "inference delete inference.local",
     ] {
         team.ok(by_hand);
-        let planned = team.run("diff -f file.yaml");
-        let warning = "the stored OPENAI_API_KEY goes to llm.corp.example, although it is the \
-                       key of eu.corp.example";
-        assert!(planned.err.contains(warning), "{by_hand}: {planned:#?}");
+        let reason = "would send OPENAI_API_KEY, the key of eu.corp.example, to llm.corp.example";
+        team.refused("apply -f file.yaml", reason);
     }
     team.0.stop().await;
 }
@@ -241,25 +243,23 @@ async fn a_first_route_in_a_file_gets_no_warning_about_its_key() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_script_that_sets_a_stopped_route_again_gets_a_warning_about_each_moved_key() {
+async fn a_script_that_sets_a_stopped_route_again_has_to_name_each_moved_key() {
     let team = after_a_move().await;
-    let set = team.ok(&format!("{CHAT} --url {GATEWAY}/blue"));
-    let warning = "OPENAI_API_KEY came with another server";
-    assert!(set.err.contains(warning), "{set:#?}");
+    team.refused(&format!("{CHAT} --url {GATEWAY}/blue"), "--credential-key");
 
-    let update = "provider update llm --credential TEAM_KEY";
+    let update = "provider update llm --add-credential TEAM_KEY";
     let with_header = format!(
         "{CHAT} --url {GATEWAY} --credential-key OPENAI_API_KEY --header x-team:{{TEAM_KEY}}"
     );
     team.ok(&format!(
         "{update}=first --config server.TEAM_KEY={GATEWAY}"
     ));
-    assert!(!team.ok(&with_header).err.contains("came with"));
+    assert!(!team.ok(&with_header).err.contains("warning"));
     team.ok(&format!(
         "{update}=second --config server.TEAM_KEY={OTHER_GATEWAY}"
     ));
     let set = team.ok(&with_header);
-    let warning = "TEAM_KEY came with another server";
+    let warning = "TEAM_KEY goes to llm.corp.example, although it is the key of eu.corp.example";
     assert!(set.err.contains(warning), "{set:#?}");
     team.0.stop().await;
 }
@@ -291,7 +291,8 @@ async fn the_advice_for_a_file_without_a_url_does_not_give_the_old_key_to_the_ve
 async fn a_file_that_restores_its_gateway_keeps_its_further_key_from_the_vendor() {
     let (team, _) = after_a_fallback().await;
     team.0.write("spare", "spare");
-    let keys = static_key("").replace("{file: key}", "{file: key}, SPARE_KEY: {file: spare}");
+    let keys = static_key(", extra_credentials: [SPARE_KEY]")
+        .replace("{file: key}", "{file: key}, SPARE_KEY: {file: spare}");
     team.apply(&(keys + &route_to_gateway("inference.local")))
         .succeeds();
 
@@ -317,13 +318,12 @@ async fn a_credential_that_is_added_again_with_a_new_base_url_leaves_its_old_rou
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_header_key_of_a_doubtful_route_keeps_its_host_while_the_route_is_stopped() {
+async fn the_header_key_of_a_second_route_keeps_its_host_while_the_route_is_stopped() {
     let team = Team::with_vendor().await;
-    team.ok("provider update llm --credential SPARE_KEY=spare --credential TEAM_KEY=team");
-    let set = team.ok(&format!(
-        "inference set corp --provider llm --model m --url {GATEWAY} --header x-team:{{TEAM_KEY}}"
+    team.ok("provider update llm --add-credential SPARE_KEY=spare --add-credential TEAM_KEY=team");
+    team.ok(&format!(
+        "inference set corp --provider llm --model m --url {GATEWAY} --header x-team:{{TEAM_KEY}} --credential-key OPENAI_API_KEY"
     ));
-    assert!(set.err.contains("may belong to another server"), "{set:#?}");
 
     let update = "provider update llm --credential OPENAI_API_KEY=new --config base_url";
     team.ok(&format!("{update}={OTHER_GATEWAY}"));

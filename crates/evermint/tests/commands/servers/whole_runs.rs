@@ -45,7 +45,11 @@ fn effects(report: &str) -> Vec<String> {
 /// A file with the provider `llm`, and routes with these names and URLs.
 fn with_routes(routes: &[(&str, &str)]) -> String {
     let route = |(name, url): &(&str, &str)| json!({"name": name, "provider": "llm", "model": "m", "url": url});
-    static_key("") + &format!("routes: {}", Value::from_iter(routes.iter().map(route)))
+    static_key("")
+        + &format!(
+            "set: team\nroutes: {}",
+            Value::from_iter(routes.iter().map(route))
+        )
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -109,8 +113,10 @@ async fn a_profile_and_a_new_key_are_one_move_also_in_a_large_run() {
 async fn a_diff_counts_a_change_that_would_wait_for_a_mint() {
     let team = Team::start().await;
     team.apply(&with_routes(&[("a", NEW_GATEWAY)]));
-    team.0
-        .write("file.yaml", &(command_key("") + &route_to_gateway("b")));
+    team.0.write(
+        "file.yaml",
+        &(command_key("") + "set: team\n" + &route_to_gateway("b")),
+    );
 
     let shown = team.run("diff -f file.yaml -o json");
     assert_eq!(
@@ -129,7 +135,10 @@ async fn a_diff_counts_a_change_that_would_wait_for_a_mint() {
 async fn a_route_that_loses_its_credential_is_reported_once() {
     let team = Team::start().await;
     team.apply(&with_routes(&[("a", GATEWAY)]));
-    let applied = team.apply(&static_key("").replace("OPENAI_API_KEY", "OTHER_KEY"));
+    let applied = team.apply(
+        &(static_key(", extra_credentials: [OTHER_KEY]").replace("OPENAI_API_KEY", "OTHER_KEY")
+            + "set: team"),
+    );
     let warning = "route a stops working: it uses OPENAI_API_KEY, which provider llm lacks";
     assert!(applied.err.contains(warning), "{applied:#?}");
     assert_eq!(applied.err.matches("route a").count(), 1, "{applied:#?}");
@@ -139,7 +148,9 @@ async fn a_route_that_loses_its_credential_is_reported_once() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_update_reports_a_stopped_route_in_its_piped_result() {
     let team = Team::with_vendor().await;
-    team.ok(&format!("{CHAT} --url {GATEWAY}"));
+    team.ok(&format!(
+        "{CHAT} --url {GATEWAY} --credential-key OPENAI_API_KEY"
+    ));
     for options in [&*format!("--config base_url={NEW_GATEWAY}"), ""] {
         let updated = team.ok(&format!(
             "provider update llm --credential OPENAI_API_KEY=new {options}"
@@ -162,13 +173,15 @@ async fn a_run_warns_only_about_the_routes_that_stay_stopped() {
     team.0.write("old", "old");
     let routes = ["main", "kept", "pruned"].map(|name| route(name, "llm", GATEWAY));
     let (old, routes) = (provider("llm", "old"), routes.join(", "));
-    team.apply(&format!("providers: [{old}]\nroutes: [{routes}]"));
+    team.apply(&format!(
+        "set: team\nproviders: [{old}]\nroutes: [{routes}]"
+    ));
     team.ok(&format!("{CHAT} --url {GATEWAY}"));
 
     let providers = [provider("llm", "key"), provider("other", "old")].join(", ");
     let main = route("main", "llm", "https://new.corp.example/v1");
     let kept = route("kept", "other", GATEWAY);
-    let file = format!("providers: [{providers}]\nroutes: [{main}, {kept}]");
+    let file = format!("set: team\nproviders: [{providers}]\nroutes: [{main}, {kept}]");
     team.0.write("file.yaml", &file);
     for (command, expected) in [
         ("diff", &["inference.local", "pruned"][..]),
@@ -224,7 +237,7 @@ async fn a_diff_shows_where_the_keys_of_a_connector_move() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_key_returns_to_an_unchanged_base_url_by_a_command_and_a_file_gets_a_warning() {
+async fn a_new_key_returns_to_an_unchanged_base_url_by_a_command_and_a_file_is_refused() {
     const AT_VENDOR: &str = "base_url: 'https://api.openai.com/v1'";
     let team = Team::start().await;
     team.create(
@@ -232,14 +245,17 @@ async fn a_new_key_returns_to_an_unchanged_base_url_by_a_command_and_a_file_gets
     );
     let file = static_key(&format!(", config: {{{AT_VENDOR}}}"));
     let moved = team.apply(&(file + &route_to_gateway("corp")));
-    assert!(!moved.err.contains("has not changed"), "{moved:#?}");
+    assert_eq!(moved.code, Some(0), "{moved:#?}");
 
     team.0.write("newer", "newer");
     let rotation =
         static_key(&format!(", config: {{{AT_VENDOR}}}")).replace("file: key", "file: newer");
     let unclear = team.apply(&rotation);
-    let warning = "stays at llm.corp.example:443/v1/**, because base_url has not changed";
-    assert!(unclear.err.contains(warning), "{unclear:#?}");
+    assert!(
+        unclear.err.contains("server.OPENAI_API_KEY=URL"),
+        "{unclear:#?}"
+    );
+    assert_eq!(team.routes(), ["corp new llm.corp.example"]);
 
     // A command that gives the vendor's URL returns to it.
     let returned = team.ok("provider update llm --credential OPENAI_API_KEY=newest --config base_url=https://api.openai.com/v1");

@@ -104,7 +104,7 @@ impl<'s> Mover<'s> {
                 .run_with(&format!("{line} --from-existing"), &[(key, &value)])?;
         } else {
             self.shell
-                .run(&format!("{line} --credential {key}={value}"))?;
+                .run(&format!("{line} --add-credential {key}={value}"))?;
         }
         if self.account.base_url.is_some() {
             self.shell

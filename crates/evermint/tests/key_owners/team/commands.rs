@@ -5,7 +5,7 @@ use super::{
     MAIN_ROUTE, Pairs, SUBSCRIPTION_KEY, Subscription, Team, UNRELATED_KEY, UNRELATED_URL,
     UNRELATED_VALUE, expect_same, related,
 };
-use crate::watch::host_of;
+use crate::watch::{Validity, host_of};
 
 impl Team<'_> {
     /// Creates the provider from a file, or with a key and its base URL from the environment.
@@ -94,12 +94,13 @@ impl Team<'_> {
             let outcome = (self.shell).run_with("provider update llm --from-existing", &variables);
             self.judge_complete(outcome).await?;
         } else {
-            self.run_complete(&line).await?;
-        }
-
-        if self.shell.warnings.contains("stays at its own server") {
-            self.tally.followed_warnings += 1;
-            self.run_complete(&(line + &own_setting)).await?;
+            // The base URL can also be meant for the subscription key.
+            let mut outcome = self.shell.run(&line);
+            if self.subscription.is_some() && self.is_asked_for_server(&outcome) {
+                self.has_named_server = true;
+                outcome = self.shell.run(&(line + &own_setting));
+            }
+            self.judge_complete(outcome).await?;
         }
         self.expect_arrival(&value, owner, None)
     }
@@ -181,8 +182,11 @@ impl Team<'_> {
     ) -> Result<(), String> {
         let url = self.kind.url_of(owner);
         let mut line = format!("inference set {name} --provider llm --model chat --url {url}");
-        if self.has_unrelated || self.subscription.is_some() {
+        if self.has_unrelated || self.subscription.is_some() || self.validity != Validity::Own {
             line += &format!(" --credential-key {}", self.kind.key());
+        }
+        if options.is_empty() {
+            line += " --no-headers";
         }
         self.run_complete(&(line + options)).await?;
 

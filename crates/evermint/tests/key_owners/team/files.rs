@@ -94,13 +94,8 @@ impl Team<'_> {
         setup.source = Source::Command(name.clone(), value.clone());
 
         // A return to an unchanged `base_url` looks like a rotation, so the team heeds the preview.
-        let _ = self.run_file("diff -f file.yaml --set team", &setup);
-        if self
-            .shell
-            .warnings
-            .contains("because base_url has not changed")
-        {
-            self.tally.followed_warnings += 1;
+        let preview = self.run_file("diff -f file.yaml --set team", &setup);
+        if self.is_asked_for_server(&preview) {
             setup.naming = Naming::ServerAndRoute;
         }
 
@@ -161,7 +156,7 @@ impl Team<'_> {
     }
 
     /// A file that gives a route another host looks the same whether or not the stored key is valid
-    /// there. So it has to be accepted, but not silently.
+    /// there. So it is refused, or gets a warning if it names the key.
     fn expect_warning_if_wrong(&mut self, route: &Value) -> Result<(), String> {
         let Some(host) = route["url"].as_str().and_then(|url| url.split('/').nth(2)) else {
             return Ok(());

@@ -47,8 +47,8 @@ struct Tally {
     /// Files that omit the vendor's address. They may be refused.
     omissions: usize,
     refused_omissions: usize,
-    /// Commands that the team has repeated with `server.KEY`, as their warning advised.
-    followed_warnings: usize,
+    /// Changes that the team has repeated with `server.KEY`, as their error advised.
+    named_servers: usize,
     arrivals: usize,
     restored_files: usize,
     /// Files that brought a gateway's key while their `base_url` still named the vendor.
@@ -235,6 +235,13 @@ impl<'s> Team<'s> {
             return Err(format!("a complete change is refused: {error}"));
         }
         self.judge().await
+    }
+
+    /// Whether a change was refused because it leaves the server of its new value open.
+    fn is_asked_for_server(&mut self, outcome: &Result<(), String>) -> bool {
+        let is_asked = (outcome.as_ref()).is_err_and(|e| e.contains("server of the new value"));
+        self.tally.named_servers += usize::from(is_asked);
+        is_asked
     }
 
     async fn run_complete(&mut self, line: &str) -> Result<(), String> {

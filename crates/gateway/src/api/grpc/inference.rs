@@ -120,7 +120,6 @@ pub(super) fn new_route(request: v1::SetRouteRequest) -> Result<(Workspace, NewR
             timeout_secs: request.timeout_secs,
             limit_models: request.limit_models,
             upstream,
-            refuses_doubt: request.refuse_doubtful_credential,
             is_declared: false,
         };
         Some((workspace?, new))

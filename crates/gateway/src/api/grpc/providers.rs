@@ -212,6 +212,7 @@ pub(super) fn new_provider(
         config: request.config,
         credentials,
         refreshes: Vec::from_iter(refresh),
+        extra_credentials: request.extra_credentials,
         allow_long_lived: request.allow_long_lived,
         skip_check: request.skip_check,
         ..ProviderChange::default()
@@ -248,6 +249,7 @@ fn provider_update(
         delete_config: request.delete_config,
         delete_credentials: request.delete_credentials,
         expires_at: expiry_changes(fields, &request.expires_at_ms),
+        extra_credentials: request.extra_credentials,
         allow_long_lived: request.allow_long_lived,
         skip_check: request.skip_check,
         ..ProviderChange::default()

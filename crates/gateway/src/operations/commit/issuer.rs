@@ -24,8 +24,7 @@ use crate::error::{self, Error};
 use crate::operations::Operations;
 use crate::operations::plan::Planned;
 use crate::operations::plan::change::ProviderChange;
-use crate::operations::plan::grant::Token;
-use crate::operations::plan::refresh::PlannedRefresh;
+use crate::operations::plan::stages::{PlannedRefresh, Token};
 use crate::operations::refresh::dry_run::DryRunDeadline;
 
 /// Maximum wait for a token. After it the change is made without the issuer's answer.
@@ -99,6 +98,7 @@ impl Operations {
             if let Some((key, found)) = project.zip(found)
                 && key.format.check(&found).is_ok()
             {
+                change.config.insert(key.default_mark(), found.clone());
                 change.config.insert(key.name, found);
                 check = Check::Amended;
             }

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 
+use evermint_core::destinations::SERVER_PREFIX;
 use evermint_core::id::{CredentialKey, Name, ProviderId, ProviderType, Workspace};
 use evermint_core::port::FinishedLogin;
 use evermint_core::profile::refresh::RefreshRequest;
@@ -36,7 +37,7 @@ impl Subject {
     }
 }
 
-/// The kind of request. Only [`normalize`](super::normalize) interprets it.
+/// The kind of request. Only [`intent`](super::intent) interprets it.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum Mode {
     /// Creates the object. Its name has to be free.
@@ -44,7 +45,7 @@ pub(crate) enum Mode {
     /// Changes the fields that the request has, and keeps the others.
     #[default]
     Update,
-    /// As `Update`, but a refresh that is complete replaces the stored one.
+    /// As `Update`, but a refresh with all the secrets that it needs replaces the stored ones.
     Configure,
     /// Deletes the fields that the request leaves out, except for those that a login has stored.
     Declare,
@@ -70,6 +71,8 @@ pub(crate) struct ProviderChange {
     pub(crate) config: BTreeMap<String, String>,
     /// Static credentials and secret material, by any such name.
     pub(crate) credentials: BTreeMap<String, PlainValue>,
+    /// The static credentials that are meant to have a name that the profile does not declare.
+    pub(crate) extra_credentials: Vec<String>,
     pub(crate) delete_config: Vec<String>,
     pub(crate) delete_credentials: Vec<String>,
     /// Expiry of stored static values; `None` means that they do not expire.
@@ -154,6 +157,14 @@ impl ProviderChange {
     /// The names in `config` and `credentials`.
     pub(super) fn given(&self) -> impl Iterator<Item = &String> {
         self.config.keys().chain(self.credentials.keys())
+    }
+
+    /// Whether it has more than a value for the credential `name`, so that the name is no mistake.
+    pub(super) fn singles_out(&self, name: &str) -> bool {
+        let is_routed = |key| self.routes.iter().any(|route| route.names(&key));
+        self.extra_credentials.iter().any(|extra| extra == name)
+            || self.config.contains_key(&format!("{SERVER_PREFIX}{name}"))
+            || name.parse().is_ok_and(is_routed)
     }
 
     pub(super) fn deleted(&self) -> impl Iterator<Item = &String> {

@@ -18,9 +18,10 @@ use evermint_core::spent::REFRESH_TOKEN;
 use evermint_core::strategy::Strategy;
 use evermint_core::version::Feature;
 
+use super::key_material;
 use super::long_lived::{material_text, public_text};
 use super::material::declared_name;
-use super::{Planner, key_material};
+use super::planner::Planner;
 use crate::validate::{RequestValidator, entry};
 
 /// The material with which an identity provider issues the assertion of a mint.

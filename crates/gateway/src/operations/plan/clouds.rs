@@ -1,14 +1,11 @@
 //! Keeps a provider in the cloud that its settings select: the key of an Azure resource at that
 //! resource, and a refresh's default scopes in a national cloud.
 
-use evermint_core::destinations::server_setting;
 use evermint_core::profile::refresh::RefreshRequest;
 use evermint_core::provider::Provider;
 use evermint_core::version::Feature;
 
-use super::Planner;
-use super::remedy::host_of;
-use super::values::StaticValues;
+use super::planner::{Planner, host_of};
 use crate::error::{self, Error};
 use crate::validate::entry;
 
@@ -38,54 +35,31 @@ impl Planner<'_> {
         }
     }
 
-    /// Returns a warning if a new name of an Azure resource has no effect, because the provider's
-    /// endpoint is that of another resource.
-    ///
-    /// # Errors
-    /// If a new key would go to that endpoint, although the request names only the resource.
-    pub(super) fn check_azure_resource(
-        &self,
-        provider: &Provider,
-        values: &StaticValues,
-    ) -> Result<Option<String>, Error> {
-        let value_in = |provider: &Provider, name| {
+    /// Refuses the name of an Azure resource that has no effect, because the provider's endpoint is
+    /// that of another resource.
+    pub(super) fn check_azure_resource(&self, provider: &Provider) -> Result<(), Error> {
+        let value = |name| {
             let (value, _) = self.profile?.config_value(&provider.config, name)?;
             Some(value.to_ascii_lowercase())
         };
-        let is_given = |name| {
-            let mut given = self.change.config.keys();
-            given.any(|other| self.is_same_setting(name, other))
-        };
+        let mut given = self.change.config.keys();
+        let host = value(AZURE_ENDPOINT).and_then(|url| host_of(&url));
 
-        let host = value_in(provider, AZURE_ENDPOINT).and_then(|url| host_of(&url));
-        let Some((resource, host)) = value_in(provider, AZURE_RESOURCE).zip(host) else {
-            return Ok(None);
-        };
-        let Some((name, domain)) = host.split_once('.') else {
-            return Ok(None);
-        };
         // Any other host in Azure's domains, such as a virtual machine, is a gateway.
-        let service = domain.split_once(".azure.").map(|(service, _)| service);
-        let is_resource = matches!(
-            service,
-            Some("openai" | "cognitiveservices" | "services.ai")
-        );
-        if !is_given(AZURE_RESOURCE) || !is_resource || name == resource {
-            return Ok(None);
-        }
-
-        let problem = format!("has no effect while the provider's endpoint is at {host}");
-        let remedy = format!("give the setting endpoint=https://{resource}.{domain} with the key");
-        let mut keys = values.keys();
-        if !is_given(AZURE_ENDPOINT)
-            && keys.any(|key| !provider.config.contains_key(&server_setting(key)))
+        if let Some((resource, host)) = value(AZURE_RESOURCE).zip(host)
+            && let Some((name, domain)) = host.split_once('.')
+            && let Some(("openai" | "cognitiveservices" | "services.ai", _)) =
+                domain.split_once(".azure.")
+            && name != resource
+            && given.any(|other| self.is_same_setting(AZURE_RESOURCE, other))
         {
-            let problem = format!("{problem}, which would get the new key; {remedy}");
+            let problem = format!(
+                "has no effect while the provider's endpoint is at {host}; leave it out, or give \
+                 the setting endpoint=https://{resource}.{domain} with the key"
+            );
             return Err(error::invalid_field(&entry("config", "resource"), &problem));
         }
-        Ok(Some(format!(
-            "resource {problem}; to use {resource}, {remedy}"
-        )))
+        Ok(())
     }
 
     /// Whether the change is about a connector in which users have stored keys.

@@ -16,10 +16,10 @@ use evermint_core::provider::Provider;
 use evermint_core::strategy::Strategy;
 use evermint_core::version::Feature;
 
-use super::Planner;
+use super::intent::Omitted;
 use super::material::{Sorted, declared_name, is_material};
-use super::normalize::Omitted;
-use super::refresh::PlannedRefresh;
+use super::planner::Planner;
+use super::stages::PlannedRefresh;
 use crate::error::{self, Error};
 
 /// The material that means nothing without an identity.
@@ -32,26 +32,6 @@ const IDENTITY_MATERIAL: [&str; 5] = [
 ];
 
 impl Planner<'_> {
-    /// The identity that the change selects, in its first refresh or with the setting `identity`.
-    /// If the profile declares a setting of that name, it is an ordinary one.
-    pub(super) fn asked_identity(&self) -> Option<Identity> {
-        let in_refresh = self
-            .change
-            .refreshes
-            .first()
-            .and_then(|r| Identity::from_material(&r.material));
-        in_refresh.or_else(|| {
-            Identity::from_material(&self.change.config).filter(|_| !self.is_setting(IDENTITY))
-        })
-    }
-
-    fn is_setting(&self, name: &str) -> bool {
-        self.profile
-            .iter()
-            .flat_map(|p| &p.config)
-            .any(|key| key.is_called(name))
-    }
-
     /// Creates a refresh request if the change selects an identity, or edits the material of a
     /// keyless refresh. Unless the request names a credential, it is for the provider's first one
     /// that has a refresh.

@@ -21,12 +21,11 @@ use evermint_core::suggest;
 use evermint_core::version::Feature;
 use evermint_proto::reason::Reason;
 
-use super::Planner;
 use super::grant::has_refresh_token;
+use super::intent::LoginStep;
 use super::material::declared_name;
-use super::normalize::LoginStep;
-use super::refresh::PlannedRefresh;
-use super::stages::{Draft, LoginLookups, Merged, PlannedLogin, Requested};
+use super::planner::Planner;
+use super::stages::{Draft, LoginLookups, Merged, PlannedLogin, PlannedRefresh, Requested};
 use crate::error::{self, Error};
 use crate::operations::login::address::web_address;
 use crate::validate::entry;

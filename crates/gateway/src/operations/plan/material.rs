@@ -176,7 +176,7 @@ impl Sorted {
             .find_map(|file| file.strategy())
     }
 
-    /// Sets a project from a key file, unless the setting has a value.
+    /// Sets a project from a key file as a default, unless the setting has a value.
     fn set_project(&mut self, profile: &Profile, setting: &str, project: String) {
         let mut keys = profile.config.iter();
         let Some(key) = keys.find(|key| key.is_called(setting)) else {
@@ -184,6 +184,7 @@ impl Sorted {
         };
         let is_given = self.settings.keys().any(|name| key.is_called(name));
         if !is_given && key.format.check(&project).is_ok() {
+            self.settings.insert(key.default_mark(), project.clone());
             self.settings.insert(key.name.clone(), project);
         }
     }

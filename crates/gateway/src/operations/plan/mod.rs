@@ -4,52 +4,58 @@
 //! Planning is pure: it reads no clock, sends nothing and writes nothing. [`commit`](super::commit)
 //! does those things, and plans again if the state has changed meanwhile.
 //!
-//! Start reading at `Planner::plan`, which runs the stages in order. Most other files of this
-//! module add the methods for one subject to `Planner`.
-//!
 //! A *declaration* is a change from a file of `evermint apply`, which describes the whole object. A
 //! *patch* changes single fields of an existing one. The planned command consists of commands that
 //! change a refresh, and of *edits*, which change anything else. If a mint has to test a changed
 //! refresh, the edits wait for it.
+//!
+//! Start reading at `Planner::plan`, which runs the stages. A file uses only those before it in this
+//! table, which `tests/repo` checks.
+//!
+//! | Stage | Files |
+//! | --- | --- |
+//! | Types and inputs | `change`, `intent`, `widening`, `diff`, `stages`, `grant`, `planner` |
+//! | Read the request | `long_lived`, `key_text`, `key_material`, `material`, `names`, `clouds`, `removals` |
+//! | Merge it with what is stored | `values`, `identity`, `login`, `connector`, `check`, `refresh` |
+//! | Check the result | `settings`, `own_issuer`, `identity_checks` |
+//! | Emit the command | `refresh_commands`, `connector_commands`, `successors`, `edits` |
+//! | Add the keys' servers | `servers` |
 
 pub(crate) mod change;
 mod check;
 mod clouds;
-pub(crate) mod connector;
-mod destinations;
+mod connector;
+mod connector_commands;
 pub(crate) mod diff;
+mod edits;
 pub(crate) mod grant;
 mod identity;
 mod identity_checks;
+mod intent;
 mod key_material;
+pub(crate) mod key_text;
 mod login;
 pub(crate) mod long_lived;
 mod material;
-pub(crate) mod misnamed;
-mod normalize;
+pub(crate) mod names;
 pub(crate) mod own_issuer;
+mod planner;
 pub(crate) mod refresh;
-mod remedy;
+mod refresh_commands;
+mod removals;
 mod servers;
 mod settings;
-mod stages;
+pub(crate) mod stages;
+mod successors;
 #[cfg(test)]
 mod tests;
 mod values;
 mod widening;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
-use evermint_core::command::{
-    ApplyPlan, Command, CreateProvider, Kind, Refusal, RenameProvider, SetLabels,
-};
-use evermint_core::credential::Credential;
-use evermint_core::destinations::listed;
-use evermint_core::id::{CredentialKey, Name, Position};
-use evermint_core::labels::LABELS_MAX;
+use evermint_core::command::{ApplyPlan, Kind, Refusal};
 use evermint_core::profile::Profile;
-use evermint_core::profile::binding::Binding;
 use evermint_core::profile::catalog::CatalogEntry;
 use evermint_core::provider::Provider;
 use evermint_core::state::State;
@@ -58,98 +64,21 @@ use evermint_core::time::CalendarMs;
 use evermint_proto::v1;
 
 use self::change::{ProviderChange, Subject};
-use self::diff::{Diff, difference, stopped_route};
-use self::normalize::{Intent, LoginStep, Removals, Target, Unchanged};
-use self::refresh::PlannedRefresh;
+pub(crate) use self::connector_commands::CANARIES_MAX;
+use self::diff::{Diff, stopped_route};
+use self::intent::{Intent, LoginStep, Target, Unchanged};
+pub(crate) use self::planner::Permissions;
+use self::planner::Planner;
 use self::refresh::StoredClient;
-use self::stages::{Draft, Merged, PlannedLogin, Requested, Steps};
-use self::values::StaticValues;
+use self::removals::Removals;
+pub(crate) use self::stages::Planned;
+use self::stages::{Draft, Merged, PlannedRefresh, Requested, StaticValues, Steps};
 use super::objects::missing;
 use super::secrets::Sealer;
 use crate::auth::roles::Role;
 use crate::error::{self, Error};
 use crate::ports::Ports;
 use crate::validate::RequestValidator;
-
-/// Maximum number of users whose connections test one change of a connector.
-pub(crate) const CANARIES_MAX: usize = 3;
-
-/// What the caller may do beyond maintaining the workspace.
-#[derive(Clone, Copy)]
-pub(crate) struct Permissions {
-    /// May change settings and labels.
-    pub(crate) is_editor: bool,
-    /// May use the commands and token files of all workspaces.
-    pub(crate) spans_workspaces: bool,
-}
-
-/// A change that has passed all checks.
-pub(crate) struct Planned {
-    /// With the name, the settings and the labels that it is going to have.
-    pub(crate) provider: Provider,
-    pub(crate) is_new: bool,
-    /// Whether the command is correct even if it was planned from an outdated state. The replica
-    /// then need not catch up with the leader first.
-    pub(crate) is_independent: bool,
-    /// The role that the change needs in its workspace.
-    pub(crate) role: Role,
-    /// Whether it lets agents send a stored credential to a further place.
-    pub(crate) adds_destination: bool,
-    /// The routes of the change that cannot be set, and that the command leaves out.
-    pub(crate) refused_routes: Vec<(Name, Error)>,
-    /// The stored credentials that get another value or source, or are removed.
-    pub(crate) replaced_keys: Vec<CredentialKey>,
-    /// The refreshes that the request is about, also those that stay as they are.
-    pub(crate) refreshes: Vec<PlannedRefresh>,
-    /// How a user logs in for the first of them.
-    pub(crate) login: PlannedLogin,
-    pub(crate) command: ApplyPlan,
-    /// The fields that differ, and the warnings.
-    pub(crate) changes: Diff,
-    /// The position of an identical change that is still being tested.
-    pub(crate) repeats: Option<Position>,
-    /// The server whose [note](own_issuer) is to be removed after the commit.
-    pub(crate) settled_server: Option<String>,
-    /// Set after the commit if the change still waits for its test.
-    pub(crate) is_pending: bool,
-}
-
-impl Planned {
-    /// The refresh of a login.
-    pub(crate) fn login_refresh(&self) -> Result<&PlannedRefresh, Error> {
-        self.refreshes
-            .first()
-            .ok_or_else(|| error::internal("a login has a refresh"))
-    }
-
-    /// Whether the change has supplied only material that was stored already.
-    pub(crate) fn is_material_unchanged(&self) -> bool {
-        !self.refreshes.is_empty() && self.refreshes.iter().all(|refresh| refresh.is_unchanged)
-    }
-
-    /// Whether the change had a refresh token that its credential knew, so that the grant stays.
-    pub(crate) fn is_token_known(&self) -> bool {
-        self.refreshes
-            .iter()
-            .any(|refresh| matches!(refresh.token, grant::Token::Stored | grant::Token::Spent))
-    }
-}
-
-/// The inputs of one plan.
-struct Planner<'a> {
-    state: &'a State,
-    ports: &'a Ports,
-    sealer: Sealer<'a>,
-    change: &'a ProviderChange,
-    /// How the change relates to what is stored, according to its mode.
-    intent: Intent,
-    /// The provider or connector before the change; `None` if the change creates it.
-    stored: Option<&'a Provider>,
-    /// The provider's profile, with the scope in which it was found.
-    catalog_entry: Option<&'a CatalogEntry>,
-    profile: Option<&'a Profile>,
-    permissions: Permissions,
-}
 
 /// Plans a change. Of the `ports`, it uses the catalog, the policy and the keyring.
 pub(crate) fn plan(
@@ -258,28 +187,24 @@ fn find<'s>(
     }
 }
 
-impl<'a> Planner<'a> {
+impl Planner<'_> {
     /// Runs all stages. `provider` is the stored object under its requested name, or an empty one.
     fn plan(&self, provider: Provider) -> Result<Planned, Error> {
         let removals = self.removals();
         let (merged, values) = self.merge(provider, &removals)?;
-        let similar_names =
-            self.check_static_names(&merged.provider, &merged.refreshes, &values)?;
-        let unused_resource = self.check_azure_resource(&merged.provider, &values)?;
-        let added = self.added_by_settings(&merged.provider)?;
+        self.check_azure_resource(&merged.provider)?;
+        let offers_destination = self.offers_destination(&merged.provider);
 
         let requested = self.add_login_values(self.select_tenant(merged))?;
         let mut role = self.role(&requested);
-        let mut draft = self.draft(requested)?;
-        draft.warnings.extend(similar_names);
-        draft.warnings.extend(unused_resource);
+        let draft = self.draft(requested)?;
 
         // Before the user has logged in, there is nothing to store.
         let is_preview = self.intent.login == Some(LoginStep::Begin);
         let changes = if is_preview {
             Diff::default()
         } else {
-            self.review(&draft, &added.destinations)?
+            self.review(&draft)?
         };
         let Draft {
             provider,
@@ -304,7 +229,7 @@ impl<'a> Planner<'a> {
 
         // Sending a stored credential to a further host takes an editor, unless a login causes it:
         // the settings that a login finds are not the caller's choice.
-        let servers = self.plan_servers(&provider, &login, added.omission, &mut steps)?;
+        let servers = self.plan_servers(&provider, &login, &mut steps)?;
         let moves_key = servers.adds_destination && self.intent.login.is_none();
         if moves_key {
             role = role.max(Role::Editor);
@@ -326,7 +251,7 @@ impl<'a> Planner<'a> {
             is_new: self.stored.is_none(),
             is_independent,
             role,
-            adds_destination: moves_key || added.has_base_url || !added.destinations.is_empty(),
+            adds_destination: moves_key || offers_destination,
             refused_routes: servers.refused_routes,
             replaced_keys: servers.replaced_keys,
             refreshes: steps.refreshes,
@@ -348,12 +273,13 @@ impl<'a> Planner<'a> {
         // All problems of these fields are reported together.
         let mut fields = RequestValidator::default();
         let sorted = self.sort(&mut fields, StoredClient::Kept)?;
-        let values = self.static_values(&mut fields, &provider, sorted.served);
         self.merge_settings(&mut fields, &mut provider, sorted.settings, removals);
+        let values = self.static_values(&mut fields, &provider, sorted.served);
         self.merge_labels(&mut fields, &mut provider, removals);
         fields.finish(|| Some(()))?;
 
         let refreshes = self.refreshes(&provider, sorted.refresh)?;
+        self.check_names(&provider, &refreshes, &values)?;
         self.check_own_issuers(&mut provider, &refreshes)?;
         provider.connector = self.merged_connector(&refreshes, removals);
         Ok((
@@ -381,24 +307,16 @@ impl<'a> Planner<'a> {
 
     /// Makes the checks that need the complete object. Returns the warnings, and for a declaration
     /// the changed settings and labels.
-    fn review(&self, draft: &Draft, added_destinations: &[Binding]) -> Result<Diff, Error> {
-        let unknown_settings = self.check_unknown_settings(&draft.provider, &draft.refreshes)?;
+    fn review(&self, draft: &Draft) -> Result<Diff, Error> {
         self.check_server_is_named(&draft.provider)?;
-        self.check_host_selection(draft)?;
         self.check_narrowings(draft)?;
 
-        let mut warnings = [
+        let warnings = [
             draft.warnings.clone(),
-            unknown_settings,
+            Vec::from_iter(self.unreached_server_of_user_keys(&draft.provider)),
             self.warnings(&draft.provider),
         ]
         .concat();
-        if !added_destinations.is_empty() && !self.change.delete_config.is_empty() {
-            warnings.push(format!(
-                "the credentials can now be sent to {}",
-                listed(added_destinations)
-            ));
-        }
 
         let mut changes = Diff {
             warnings,
@@ -470,37 +388,6 @@ impl<'a> Planner<'a> {
         has_all_settings && has_all_labels
     }
 
-    /// Whether the command repeats the requested settings and labels that look unchanged. It then
-    /// needs no version check, so identical updates do not conflict. Only an editor may overwrite
-    /// what another caller has just written.
-    fn restates_settings(&self) -> bool {
-        self.permissions.is_editor && self.intent.is_patch()
-    }
-
-    fn merge_labels(
-        &self,
-        fields: &mut RequestValidator,
-        provider: &mut Provider,
-        removals: &Removals<'_>,
-    ) {
-        provider
-            .labels
-            .retain(|name, _| !removals.labels.contains(&name));
-        let given = self.change.labels.clone().into_iter();
-        provider
-            .labels
-            .extend(given.filter_map(|(name, value)| Some((name, value?))));
-        fields.count("labels", provider.labels.len(), LABELS_MAX);
-    }
-
-    /// The stored credentials.
-    fn credentials(&self) -> impl Iterator<Item = &'a Arc<Credential>> + use<'a> {
-        let state = self.state;
-        self.stored
-            .into_iter()
-            .flat_map(move |stored| state.credentials_of(stored))
-    }
-
     /// The role that the change needs. It takes an editor to change settings and addresses, which
     /// decide where live tokens and users are sent, or names and labels, which decide who reads the
     /// tokens.
@@ -550,93 +437,6 @@ impl<'a> Planner<'a> {
             suggest!("provider profile list").in_workspace(&provider.workspace)
         )]
     }
-
-    /// Adds the commands that create a provider or a connector.
-    fn create(
-        &self,
-        provider: &Provider,
-        mut steps: Steps,
-        values: StaticValues,
-    ) -> Result<Steps, Error> {
-        let mut refreshes = BTreeMap::new();
-        for refresh in &steps.refreshes {
-            self.claim_token(provider, refresh, &mut steps.command)?;
-            refreshes.insert(refresh.id.key.clone(), self.new_refresh(refresh)?);
-        }
-
-        let create = CreateProvider {
-            id: provider.id,
-            workspace: provider.workspace.clone(),
-            name: provider.name.clone(),
-            kind: provider.kind.clone(),
-            config: provider.config.clone(),
-            credentials: self.changed_values(provider, &mut steps.changes, values)?,
-            refreshes,
-        };
-        let labels = difference(&BTreeMap::new(), &provider.labels);
-        steps
-            .command
-            .edits
-            .push(connector::creation(provider, create));
-        steps
-            .command
-            .edits
-            .extend(set_labels_command(provider, labels));
-        Ok(steps)
-    }
-
-    /// Adds the commands that change a stored provider.
-    fn update(
-        &self,
-        stored: &Provider,
-        provider: &Provider,
-        steps: Steps,
-        values: StaticValues,
-        removals: &Removals<'_>,
-    ) -> Result<Steps, Error> {
-        let mut steps = self.update_values(stored, provider, steps, values, removals)?;
-
-        let Steps {
-            refreshes,
-            command,
-            changes,
-            repeats,
-        } = &mut steps;
-        let mut labels = difference(&stored.labels, &provider.labels);
-        if self.restates_settings() && refreshes.is_empty() {
-            labels.extend(self.change.labels.clone());
-        }
-        command.edits.extend(set_labels_command(provider, labels));
-
-        for refresh in refreshes {
-            *repeats = self
-                .store_refresh(provider, refresh, command, changes)?
-                .or(*repeats);
-        }
-
-        if provider.name != stored.name {
-            // Whoever refers to the new name cannot wait for a mint.
-            if !command.refreshes.is_empty() {
-                let problem =
-                    "cannot change together with the way of minting; rename the provider first";
-                return Err(error::invalid_field("name", problem));
-            }
-            let id = provider.id;
-            let name = provider.name.clone();
-            command
-                .edits
-                .push(Command::RenameProvider(RenameProvider { id, name }));
-        }
-        Ok(steps)
-    }
-}
-
-fn set_labels_command(
-    provider: &Provider,
-    labels: BTreeMap<String, Option<String>>,
-) -> Option<Command> {
-    let provider = provider.id;
-    (!labels.is_empty()).then_some(Command::SetLabels(SetLabels { provider, labels }))
 }
 
 /// Describes each route that works with a provider and its profile `before` a change, and not

@@ -14,41 +14,45 @@ use std::collections::BTreeSet;
 use evermint_core::connector::LOGIN_SCOPE;
 use evermint_core::credential::{Credential, Refresh};
 use evermint_core::id::CredentialId;
+use evermint_core::identity::{IDENTITY, REPLACED};
 use evermint_core::profile::login::setting;
 use evermint_core::profile::refresh::{Plan, RefreshRequest};
 use evermint_core::profile::{Profile, RefreshSpec, TokenUrl};
 use evermint_core::provider::Provider;
 use evermint_core::spent::REFRESH_TOKEN;
 use evermint_core::strategy::Strategy::{self, OAuth2RefreshToken};
+use evermint_core::suggest;
 use evermint_core::version::Feature;
 use evermint_seal::refresh_token::USER_FILE;
 
-use super::Planner;
 use super::check::RefreshToken;
-use super::grant::{Token, moved};
+use super::grant::moved;
+use super::intent::{LoginStep, Omitted};
 use super::material::{Sorted, declared_name, is_material};
-use super::normalize::{LoginStep, Omitted};
+use super::names::is_setting;
+use super::planner::Planner;
+use super::stages::{PlannedRefresh, Token};
 use crate::error::{self, Error};
 use crate::operations::secrets::Secrets;
 use crate::ports::RefreshPolicy;
 use crate::validate::{RequestValidator, entry};
 
-pub(super) const NOT_STORED: &str = "is not set, and the cluster has no value for it";
+/// The names under which a request can remove the scopes of a refresh.
+const SCOPES: [&str; 2] = ["scope", "scopes"];
 
-/// A refresh that has passed all checks.
-pub(crate) struct PlannedRefresh {
-    pub(crate) id: CredentialId,
-    pub(crate) plan: Plan,
-    /// The secrets of the stored refresh.
-    pub(crate) stored: Secrets,
-    /// The names of the secrets of the plan that the caller did not give.
-    pub(crate) kept: BTreeSet<String>,
-    /// Whether it sends its secrets to other places than the stored refresh does.
-    pub(super) is_moved: bool,
-    pub(crate) token: Token,
-    /// Whether it has the stored material, so that its caller has no mint to wait for.
-    pub(super) is_unchanged: bool,
-}
+/// The material that makes a token act as a weaker identity.
+const IDENTITIES: [&str; 3] = ["role_arn", "service_account_email", "subject"];
+
+/// The material that limits what a token may do.
+const LIMITS: [&str; 5] = [
+    "permissions",
+    "policy",
+    "policy_arns",
+    "repositories",
+    "repository_ids",
+];
+
+pub(super) const NOT_STORED: &str = "is not set, and the cluster has no value for it";
 
 /// The request that would configure the refresh of a credential, keeping all of its secrets except
 /// for the refresh token.
@@ -114,15 +118,19 @@ impl Planner<'_> {
             if self.intent.omitted == Omitted::Removed {
                 self.keep_strategy(spec, stored, &mut request);
             } else {
-                concerns_refresh |= self
-                    .deleted_material()
-                    .any(|name| spec.is_some_and(|spec| is_material(spec, name)));
+                concerns_refresh |= self.deletes_from(base, spec);
                 let stored = self.without_former_proof(base, spec, stored);
                 request = Some(self.overlay(spec, stored, request.unwrap_or_default(), client));
             }
         }
 
         let mut settings = self.change.config.clone();
+        for value in settings.values_mut() {
+            // PEM keeps its last line break.
+            if !value.trim().contains('\n') {
+                *value = value.trim().to_owned();
+            }
+        }
         if let Some(request) = &mut request {
             self.sort_identity(request, &mut settings)?;
         }
@@ -143,12 +151,43 @@ impl Planner<'_> {
             request,
         );
         self.check_no_key(&sorted)?;
+        self.take_material_of_strategy(&mut sorted);
 
         // A patch that says nothing about the refresh leaves it alone.
         if self.intent.is_patch() && !concerns_refresh && !sorted.has_material {
             sorted.refresh = None;
         }
         Ok(sorted)
+    }
+
+    /// Moves the new settings that only the strategy declares, such as `param.tenant`, into the
+    /// refresh.
+    fn take_material_of_strategy(&self, sorted: &mut Sorted) {
+        let Some((profile, request)) = self.profile.zip(sorted.refresh.as_mut()) else {
+            return;
+        };
+        let Some(strategy) = request.strategy else {
+            return;
+        };
+
+        let taken = sorted.settings.extract_if(.., |name, value| {
+            let is_stored = (self.stored).is_some_and(|old| old.config.get(name) == Some(value));
+            !(is_stored || is_setting(profile, name)) && self.ports.policy.takes(strategy, name)
+        });
+        for (name, value) in taken {
+            request.material.insert(name, value);
+            sorted.has_material = true;
+        }
+    }
+
+    /// Whether the change deletes material or the scopes of a credential's refresh.
+    fn deletes_from(&self, credential: &Credential, spec: Option<&RefreshSpec>) -> bool {
+        self.deleted_material().any(|name| {
+            let mut stored = credential.refresh.iter();
+            SCOPES.contains(&name.as_str())
+                || spec.is_some_and(|spec| is_material(spec, name))
+                || stored.any(|refresh| refresh.config.material.contains_key(name))
+        })
     }
 
     /// The first refresh of the change, or the one that its login, its settings or its identity
@@ -224,13 +263,14 @@ impl Planner<'_> {
         self.credentials().find_map(|credential| {
             let stored_strategy = credential.refresh.as_ref()?.config.strategy;
             let spec = self.profile.and_then(|profile| profile.spec_of(credential));
-            let mut names = self.change.given().chain(self.deleted_material());
+            let mut names = self.change.given();
 
             // Without a key, a request means the first refresh that has its strategy, or that takes
             // one of the given or deleted names as material.
             let is_meant = key.map_or_else(
                 || {
                     strategy.is_some()
+                        || self.deletes_from(credential, spec)
                         || names.any(|name| spec.is_some_and(|spec| is_material(spec, name)))
                 },
                 |key| *key == credential.id.key,
@@ -261,6 +301,9 @@ impl Planner<'_> {
         for name in given.material_names().chain(self.deleted_material()) {
             let replaced = declared_name(spec, name);
             stored.retain_material(|name| name != replaced);
+        }
+        if (self.deleted_material()).any(|name| SCOPES.contains(&name.as_str())) {
+            stored.scopes.clear();
         }
 
         // Drop all secrets, and the options of the old client such as `client_auth`. At another
@@ -332,13 +375,11 @@ impl Planner<'_> {
         }
     }
 
-    /// Plans the first refresh of the change. `merged` is its request on top of the stored refresh,
-    /// which is used unless the request is complete by itself or a login moves the provider to
-    /// another client.
+    /// Plans the first refresh of the change. `merged` is its request on top of the stored refresh.
     fn first_refresh(
         &self,
         provider: &Provider,
-        merged: RefreshRequest,
+        mut merged: RefreshRequest,
     ) -> Result<PlannedRefresh, Error> {
         let stored_material = |new: &PlannedRefresh| {
             Some(
@@ -353,7 +394,7 @@ impl Planner<'_> {
             )
         };
 
-        // A request that configures a refresh is first tried without the stored one.
+        // A request that is complete by itself replaces the stored proof, and keeps the rest.
         if self.intent.omitted == Omitted::KeptIfNeeded
             && let [given] = &self.change.refreshes[..]
         {
@@ -369,11 +410,17 @@ impl Planner<'_> {
                     && !omits_secrets
             });
             if is_complete || !self.state.has(Feature::GrantTrials) {
-                return alone;
+                merged = self.with_own_proof(given, merged, &alone?);
             }
         }
 
-        let new = self.refresh(provider, merged)?;
+        let mut new = self.refresh(provider, merged.clone())?;
+        if self.intent.omitted != Omitted::Removed
+            && self.intent.login.is_none()
+            && let Some(restricted) = self.with_restrictions(provider, merged, &new)?
+        {
+            new = self.refresh(provider, restricted)?;
+        }
 
         // A login at another issuer or with another client starts without the stored client's
         // secrets. Discovery can register another client at the same issuer.
@@ -388,6 +435,109 @@ impl Planner<'_> {
             return self.refresh(provider, anew.unwrap_or_default());
         }
         Ok(new)
+    }
+
+    /// Removes the stored secrets and their options from `merged`, because the request `given` has
+    /// its own. `alone` is the plan of that request without the stored refresh.
+    fn with_own_proof(
+        &self,
+        given: &RefreshRequest,
+        mut merged: RefreshRequest,
+        alone: &PlannedRefresh,
+    ) -> RefreshRequest {
+        let stored = self.state.credentials.get(&alone.id);
+        let Some((credential, old)) = stored.and_then(|c| Some((c, &c.refresh.as_ref()?.config)))
+        else {
+            return given.clone();
+        };
+
+        // The material of a command describes only that command.
+        let strategy = alone.plan.config.strategy;
+        if strategy != old.strategy || RefreshRequest::needs_no_profile(strategy) {
+            return given.clone();
+        }
+
+        let secrets = merged.kept.clone();
+        merged.retain_material(|name| {
+            let is_proof = secrets.contains(name)
+                || (REPLACED.contains(&name) && !IDENTITIES.contains(&name))
+                || name.starts_with("client_")
+                || name == IDENTITY;
+            !is_proof || given.material_names().any(|own| own == name)
+        });
+        merged.material_ends.clone_from(&given.material_ends);
+
+        if given.scopes.is_empty() && self.chosen_scopes(credential).is_empty() {
+            merged.scopes.clear();
+        }
+        if !given.token_url.is_empty() && given.token_url != old.token_url {
+            merged.revoke_url.clone_from(&given.revoke_url);
+            merged.replay = given.replay;
+        }
+        merged
+    }
+
+    /// The scopes of a stored refresh, unless they are those of its profile.
+    fn chosen_scopes(&self, credential: &Credential) -> Vec<String> {
+        let Some(stored) = stored_request(&*self.ports.policy, self.profile, credential) else {
+            return Vec::new();
+        };
+        let are_usual = self.profile.zip(self.stored).is_some_and(|(profile, old)| {
+            profile.spec_of(credential).is_some_and(|spec| {
+                spec.selected(profile, &old.config, &stored.material).scopes == stored.scopes
+            })
+        });
+        if are_usual { Vec::new() } else { stored.scopes }
+    }
+
+    /// `request` with the restrictions of the stored refresh, if its plan `new` has another strategy.
+    ///
+    /// # Errors
+    /// If that strategy cannot apply one of the [`LIMITS`].
+    fn with_restrictions(
+        &self,
+        provider: &Provider,
+        mut request: RefreshRequest,
+        new: &PlannedRefresh,
+    ) -> Result<Option<RefreshRequest>, Error> {
+        let strategy = new.plan.config.strategy;
+        let stored = self.state.credentials.get(&new.id);
+        let Some((credential, old)) = stored.and_then(|c| Some((c, &c.refresh.as_ref()?.config)))
+        else {
+            return Ok(None);
+        };
+        if old.strategy == strategy {
+            return Ok(None);
+        }
+
+        let is_deleted = |name: &str| self.deleted_material().any(|deleted| deleted == name);
+        for (name, value) in &old.material {
+            let is_limit = LIMITS.contains(&name.as_str());
+            let is_replaced = new.plan.config.material.contains_key(name) || is_deleted(name);
+            if is_replaced || !(is_limit || IDENTITIES.contains(&name.as_str())) {
+                continue;
+            }
+
+            if self.ports.policy.takes(strategy, name) {
+                request.material.insert(name.clone(), value.clone());
+            } else if is_limit {
+                let removal =
+                    suggest!("provider update {} --remove-config {}", provider.name, name);
+                let problem = format!(
+                    "cannot apply the stored {name}; to do without that limit, first run {}",
+                    removal.in_workspace(&provider.workspace)
+                );
+                return Err(error::invalid_field("strategy", &problem));
+            }
+        }
+
+        if request.scopes.is_empty()
+            && !RefreshRequest::needs_no_profile(strategy)
+            && !SCOPES.into_iter().any(is_deleted)
+        {
+            request.scopes = self.chosen_scopes(credential);
+        }
+        Ok(Some(request))
     }
 
     /// Fills in the stored secrets of a request, and checks it.

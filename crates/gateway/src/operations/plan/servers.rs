@@ -1,37 +1,28 @@
-//! The last stage of the planner. It adds the servers of the provider's credentials to its command,
-//! and the routes that are committed with it, so that no committed state pairs a value with the
-//! server of another one.
+//! Adds the servers of the provider's credentials to the command, and the routes that are committed
+//! with it, so that no committed state pairs a value with the server of another one.
 //!
-//! A credential's *server* is the party that its values belong to, such as the vendor or a model
-//! gateway. It decides the *destinations*, the hosts that may receive them. A *source* is the
-//! refresh or key command that supplies those values. The change is replayed on a `Draft`, a copy
-//! of the provider and its routes, which works out the new servers. *Edits* are the commands that
-//! do not change a refresh; they can wait for a mint. `docs/internals/destinations.md` explains the
-//! design.
-//!
-//! `Moves` collects the side effects of the replay: further edits, warnings, and `based_on`, the
-//! providers that were read. The command is refused if one of those changes before it commits. A
-//! *pair* is a credential and one of its destinations; a `PairChange` lists those that one
-//! credential gains and loses.
+//! [`Draft::decide`] finds the servers. This stage tells it what the request contains, and refuses
+//! a request that leaves a key's server open. A *source* is the refresh or key command that supplies
+//! a credential's values. *Edits* are the commands that do not change a refresh; they can wait for a
+//! mint. `docs/internals/destinations.md` explains the design.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use evermint_core::command::{ApplyPlan, Command, Refusal};
 use evermint_core::destinations::{
     ALLOW_VENDOR_HOSTS, Draft, PairChange, ProviderEdit, Remark, SERVER_PREFIX, Supplied, listed,
-    server_setting,
+    origin_of, server_setting,
 };
 use evermint_core::id::{CredentialId, CredentialKey, Name};
 use evermint_core::provider::{Provider, Route};
 use evermint_core::version::Feature;
 
-use super::Planner;
-use super::destinations::{Omission, unasked};
-use super::normalize::{LoginStep, Omitted};
-use super::refresh::PlannedRefresh;
-use super::stages::{PlannedLogin, Steps};
-use crate::error::Error;
-use crate::operations::destinations::{Moves, removal_command, settings_command};
+use super::intent::{LoginStep, Omitted};
+use super::names::replaced_by;
+use super::planner::Planner;
+use super::stages::{PlannedLogin, PlannedRefresh, Steps};
+use crate::error::{self, Error};
+use crate::operations::destinations::{Moves, settings_command};
 use crate::operations::route_plan::set_route_command;
 
 /// The results of this stage, besides the commands that it adds.
@@ -44,15 +35,10 @@ pub(super) struct PlannedServers {
     pub(super) replaced_keys: Vec<CredentialKey>,
 }
 
-/// A change that was applied to a draft.
-struct Replay<'d> {
+/// A change that was tried out on a draft.
+struct Trial<'d> {
     draft: Draft<'d>,
-    effects: Effects,
-}
-
-/// What a replay yields besides its draft.
-#[derive(Default)]
-struct Effects {
+    remarks: Vec<(CredentialKey, Remark)>,
     moves: Moves,
     /// The commands that set routes.
     routes: Vec<Command>,
@@ -62,15 +48,31 @@ struct Effects {
 }
 
 impl Planner<'_> {
+    /// Whether the settings of `new` offer a stored credential a further destination.
+    pub(super) fn offers_destination(&self, new: &Provider) -> bool {
+        let stored = self.stored.filter(|stored| stored.config != new.config);
+        let Some(stored) = stored.filter(|stored| !stored.credentials.is_empty()) else {
+            return false;
+        };
+        let before = Draft::in_state(self.state, &self.ports.catalog, stored);
+        let mut after = before.clone();
+        after.edit(ProviderEdit {
+            config: new.config.clone(),
+            credentials: stored.credentials.clone(),
+            refreshes: before.refreshes().clone(),
+        });
+        after.decide(&before, &Supplied::default());
+
+        let (old, new) = (before.destinations(), after.destinations());
+        let pairs = new.changes_since(&old);
+        new.has_new_base_url(&old) || pairs.iter().any(|pair| !pair.added.is_empty())
+    }
+
     /// Completes `steps`, which store everything else about `provider`.
-    ///
-    /// # Errors
-    /// That of the `omission`, unless the rest of the change makes it harmless.
     pub(super) fn plan_servers(
         &self,
         provider: &Provider,
         login: &PlannedLogin,
-        omission: Option<Omission>,
         steps: &mut Steps,
     ) -> Result<PlannedServers, Error> {
         let keys = keys_after(provider, steps);
@@ -82,7 +84,7 @@ impl Planner<'_> {
             }
         }
         if !self.concerns_servers(provider, &keys, &supplied, steps) {
-            return omission.map_or(Ok(planned), |omission| Err(omission.error));
+            return Ok(planned);
         }
 
         // The draft borrows the new refreshes, while `steps` grows.
@@ -108,112 +110,142 @@ impl Planner<'_> {
         }
         (edit.refreshes).extend(configs.iter().map(|(key, config)| (key.clone(), config)));
 
-        let Replay { draft, effects } = self.replay(&before, edit.clone(), &supplied, steps);
-        let mut moves = effects.moves;
-        let pairs = moves.describe(&before, &draft);
+        let mut trial = self.try_out(&before, edit.clone(), supplied.clone(), steps);
+        self.check_omissions(&before, &trial.draft, edit, &supplied, steps)?;
+        if !provider.is_plain() {
+            return Ok(planned);
+        }
+        trial.follow_remarks(&supplied)?;
 
-        // A route or a new `server.KEY` can take the place of an omitted setting.
-        if let Some(omission) = omission {
-            let mut restored = provider.clone();
-            self.set(&mut restored, omission.settings);
-            edit.config = restored.config;
-            let restored = self.replay(&before, edit, &supplied, steps).draft;
-            let by_omission = draft.destinations().changes_since(&restored.destinations());
-            if !unasked(&pairs, &by_omission).is_empty() {
-                return Err(omission.error);
-            }
-        }
-        if moves.warnings.is_empty() {
-            moves
-                .warnings
-                .extend(self.unreached_base_url(&draft, &supplied));
-        }
+        let Trial { draft, moves, .. } = &mut trial;
+        let pairs = moves.describe(&before, draft);
         if supplied.is_declaration {
-            moves.describe_new_credentials(&before, &draft);
-            moves.warn_of_stopped_routes(&before, &draft, &self.declared_routes());
+            let declared = self.change.routes.iter().map(|new| new.name.clone());
+            moves.describe_new_credentials(&before, draft);
+            moves.warn_of_stopped_routes(&before, draft, &declared.collect());
         }
-
         let waiting = self.wait_for_new_sources(&pairs, &supplied, steps)?;
 
-        add_moves(moves, effects.routes, &effects.restored_routes, steps);
-        self.store_servers(&draft, login, &waiting, steps);
+        add_moves(trial.moves, trial.routes, &trial.restored_routes, steps);
+        self.store_servers(&trial.draft, login, &waiting, steps);
         for id in waiting {
-            move_at_own_mint(id, &before, &draft, steps);
+            move_at_own_mint(id, &before, &trial.draft, steps);
         }
 
         Ok(PlannedServers {
             adds_destination: pairs.iter().any(|pair| !pair.added.is_empty()),
-            refused_routes: effects.refused_routes,
+            refused_routes: trial.refused_routes,
             ..planned
         })
     }
 
+    /// Refuses a change that gives a credential a host only because it omits or empties a setting.
+    fn check_omissions<'d>(
+        &self,
+        before: &Draft<'d>,
+        after: &Draft<'d>,
+        mut edit: ProviderEdit<'d>,
+        supplied: &Supplied,
+        steps: &Steps,
+    ) -> Result<(), Error> {
+        let valued = (edit.config.iter()).filter(|(_, value)| !value.trim().is_empty());
+        let named = valued.map(|(name, _)| name).chain(&supplied.settings);
+        let named = Vec::from_iter(named.chain(&self.change.delete_config));
+        let mut omitted = before.provider().config.clone();
+        omitted.retain(|name, _| !named.iter().any(|other| self.is_same_setting(name, other)));
+        if omitted.is_empty() {
+            return Ok(());
+        }
+
+        let mut restored = after.provider().clone();
+        self.set(&mut restored, omitted.clone());
+        edit.config = restored.config;
+        let restored = self.try_out(before, edit, supplied.clone(), steps).draft;
+
+        let new = after.destinations();
+        let gains = new.changes_since(&before.destinations());
+        for PairChange { key, mut added, .. } in new.changes_since(&restored.destinations()) {
+            added
+                .retain(|at| (gains.iter()).any(|gain| gain.key == key && gain.added.contains(at)));
+            if let Some(host) = added.first() {
+                let problem = format!(
+                    "omits or empties {}, so {key} could be sent to {}; give the value, or confirm \
+                     that server with the setting {}={}",
+                    Vec::from_iter(omitted.into_keys()).join(", "),
+                    listed(&added),
+                    server_setting(&key),
+                    origin_of(host)
+                );
+                return Err(error::invalid_field("config", &problem));
+            }
+        }
+        Ok(())
+    }
+
     /// Applies the change to a copy of `before`: first the settings and the credentials, then the
-    /// routes.
-    fn replay<'d>(
+    /// routes, each of which is checked against the servers so far.
+    fn try_out<'d>(
         &self,
         before: &Draft<'d>,
         edit: ProviderEdit<'d>,
-        supplied: &Supplied,
+        mut supplied: Supplied,
         steps: &Steps,
-    ) -> Replay<'d> {
+    ) -> Trial<'d> {
         let mut draft = before.clone();
-        let mut effects = Effects::default();
-        let remarks = draft.change_provider(edit, supplied, |draft| {
-            self.follow_successors(draft, steps, &mut effects.moves);
-            self.plan_routes(draft, supplied, &mut effects);
-            self.restore_routes(draft, before, supplied, &mut effects);
-            self.declared_routes()
-        });
+        draft.edit(edit);
+        follow_successors(&mut draft, steps);
+        let mut trial = Trial {
+            remarks: draft.decide(before, &supplied),
+            draft,
+            moves: Moves::default(),
+            routes: Vec::new(),
+            restored_routes: Vec::new(),
+            refused_routes: Vec::new(),
+        };
 
-        for remark in remarks {
-            let edits = &mut effects.moves.edits;
-            match &remark {
-                Remark::SettingRemoved(key) => {
-                    edits.push(removal_command(draft.provider(), server_setting(key)));
+        let mut unchanged = BTreeSet::new();
+        for new in &self.change.routes {
+            let planned = match new.plan(&trial.draft, &supplied, &self.ports.http_networks) {
+                Ok(planned) => planned,
+                Err(error) => {
+                    trial.refused_routes.push((new.name.clone(), error));
+                    continue;
                 }
-                Remark::SettingAdded(key, url) => {
-                    let setting = [(server_setting(key), url.clone())].into();
-                    edits.extend(settings_command(draft.provider(), setting));
+            };
+            trial.moves.warnings.extend(planned.warnings);
+            if let Some(route) = planned.route {
+                if !planned.stays_stopped {
+                    supplied.set_routes.insert(new.name.clone());
                 }
-                Remark::SettingIgnored(_) | Remark::AddressIgnored(_) => {}
+                let stored = self
+                    .state
+                    .routes
+                    .get(&(route.workspace.clone(), new.name.clone()));
+                let (stored, next) = (stored.map(|route| &**route), Some(route.provider));
+                (trial.moves).remove_from_old_provider(
+                    self.state,
+                    &self.ports.catalog,
+                    stored,
+                    next,
+                );
+                trial.draft.edit_route(&new.name, Some(route.clone()));
+                trial.routes.push(set_route_command(route));
+            } else {
+                unchanged.insert(new.name.clone());
             }
-            effects.moves.warnings.push(warning(&remark));
-        }
-        Replay { draft, effects }
-    }
-
-    /// A warning if the change gives a new value beside a base URL that no key reaches, and has no
-    /// route that says where the value belongs. It may be a rotation with an outdated setting, or a
-    /// return to that address. The value stays where the earlier routes lead.
-    fn unreached_base_url(&self, draft: &Draft<'_>, supplied: &Supplied) -> Option<String> {
-        let (profile, stored) = self.profile.zip(self.stored)?;
-        let mut settings = self.change.config.iter();
-        let (name, url) = settings.find(|(name, _)| profile.is_base_url(name))?;
-
-        let view = draft.destinations();
-        let mut keys = draft.provider().credentials.iter();
-        let is_reached = keys.any(|key| view.for_key(key).host_of(url).is_some());
-        let is_unchanged = stored.config.get(name) == Some(url);
-        if is_reached || !is_unchanged || !self.change.routes.is_empty() {
-            return None;
+            supplied.routes.insert(new.name.clone());
+            trial.remarks = trial.draft.decide(before, &supplied);
         }
 
-        let key = supplied.values.iter().find(|key| {
-            let has_own_server = draft.provider().config.contains_key(&server_setting(key));
-            stored.credentials.contains(key) && !has_own_server
-        })?;
-        Some(format!(
-            "the new value of {key} stays at {}, because {name} has not changed; if it is for that \
-             address, give it again with the setting {}=URL",
-            listed(&view.for_key(key).all()),
-            server_setting(key)
-        ))
-    }
-
-    fn declared_routes(&self) -> BTreeSet<Name> {
-        let routes = self.change.routes.iter();
-        routes.map(|new| new.name.clone()).collect()
+        // A route that works again for an unchanged value may be all that a file changes.
+        let restored = &(&before.withheld_routes() - &trial.draft.withheld_routes()) & &unchanged;
+        for route in trial.draft.routes() {
+            if restored.contains(&route.name) && supplied.values.is_empty() {
+                trial.restored_routes.push(route.name.clone());
+                trial.routes.push(set_route_command(route.clone()));
+            }
+        }
+        trial
     }
 
     /// Finds the credentials that get a new value or a new source, and the settings that the request
@@ -234,8 +266,22 @@ impl Planner<'_> {
         for key in keys {
             let value = self.change.credentials.get(key.as_str());
             let has_source = steps.refreshes.iter().any(|new| new.id.key == *key);
-            if has_source || value.is_some_and(|value| !value.is_kept()) {
+            let is_under_other_name =
+                self.profile.zip(self.stored).is_some_and(|(profile, old)| {
+                    let mut given = self.change.credentials.iter();
+                    given.any(|(name, value)| {
+                        !value.is_kept()
+                            && replaced_by(profile, old, self.change, name)
+                                .contains(&key.to_string())
+                    })
+                });
+            if has_source || is_under_other_name || value.is_some_and(|value| !value.is_kept()) {
                 supplied.given.insert(key.clone());
+            }
+            if self.change.routes.iter().any(|route| route.names(key))
+                || self.change.delete_config.contains(&server_setting(key))
+            {
+                supplied.named.insert(key.clone());
             }
         }
 
@@ -289,12 +335,12 @@ impl Planner<'_> {
         supplied: &Supplied,
         steps: &Steps,
     ) -> bool {
-        if !provider.is_plain() || self.intent.login == Some(LoginStep::Begin) {
-            return false;
-        }
         let Some(stored) = self.stored else {
-            return true;
+            return provider.is_plain() && self.intent.login != Some(LoginStep::Begin);
         };
+        if !provider.is_plain() || self.intent.login == Some(LoginStep::Begin) {
+            return self.intent.login.is_none() && stored.config != provider.config;
+        }
 
         // Whether a server could be inferred from this setting. Without a profile, any one could
         // matter.
@@ -320,94 +366,10 @@ impl Planner<'_> {
         has_settings
             || stored.credentials != keys
             || !self.change.routes.is_empty()
-            || keys.iter().any(|key| supplied.restates_server(key))
+            || (!supplied.is_declaration && keys.iter().any(|key| supplied.has_server(key)))
             || (!supplied.values.is_empty() && may_name_address)
             || steps.command.edits.iter().any(ends_source)
             || (supplied.values.iter()).any(|key| has_source(key) || lacks_server(key))
-    }
-
-    /// Gives the draft those routes that the command moves to another credential.
-    fn follow_successors(&self, draft: &mut Draft<'_>, steps: &Steps, moves: &mut Moves) {
-        for edit in &steps.command.edits {
-            let Command::SetRoute(set) = edit else {
-                continue;
-            };
-            let Some(old) = draft.routes().iter().find(|old| old.name == set.name) else {
-                continue;
-            };
-
-            let new = Route {
-                credential: set.credential.clone(),
-                is_doubtful: set.is_doubtful,
-                ..old.clone()
-            };
-            if new.token(draft.provider()) != old.token(draft.provider()) {
-                let settings = draft.change_route(&set.name, Some(new), self.state);
-                moves
-                    .edits
-                    .extend(settings_command(draft.provider(), settings));
-            }
-        }
-    }
-
-    /// Plans the routes of the change, one after the other.
-    fn plan_routes(&self, draft: &mut Draft<'_>, supplied: &Supplied, effects: &mut Effects) {
-        for new in &self.change.routes {
-            let planned = match new.plan(draft, supplied, &self.ports.http_networks) {
-                Ok(planned) => planned,
-                Err(error) => {
-                    effects.refused_routes.push((new.name.clone(), error));
-                    continue;
-                }
-            };
-            effects.moves.warnings.extend(planned.warnings);
-            let Some(route) = planned.route else {
-                continue;
-            };
-            if planned.stays_stopped {
-                draft.edit_route(route.clone());
-                effects.routes.push(set_route_command(route));
-                continue;
-            }
-
-            let stored = self
-                .state
-                .routes
-                .get(&(route.workspace.clone(), route.name.clone()));
-            let stored = stored.map(|route| &**route);
-            effects.moves.remove_from_old_provider(
-                self.state,
-                &self.ports.catalog,
-                stored,
-                Some(route.provider),
-            );
-
-            self.set_route(draft, route, effects);
-        }
-    }
-
-    fn restore_routes(
-        &self,
-        draft: &mut Draft<'_>,
-        before: &Draft<'_>,
-        supplied: &Supplied,
-        effects: &mut Effects,
-    ) {
-        let mut declared = self.declared_routes();
-        for (name, _) in &effects.refused_routes {
-            declared.remove(name);
-        }
-        for route in draft.restored_routes(before, supplied, &declared) {
-            effects.restored_routes.push(route.name.clone());
-            self.set_route(draft, route, effects);
-        }
-    }
-
-    fn set_route(&self, draft: &mut Draft<'_>, route: Route, effects: &mut Effects) {
-        let settings = draft.change_route(&route.name, Some(route.clone()), self.state);
-        let edit = settings_command(draft.provider(), settings);
-        effects.moves.edits.extend(edit);
-        effects.routes.push(set_route_command(route));
     }
 
     /// Lets the edits wait for the first value of a new source, if they would give the current
@@ -540,27 +502,70 @@ fn move_at_own_mint(id: CredentialId, before: &Draft<'_>, after: &Draft<'_>, ste
     ));
 }
 
-fn warning(remark: &Remark) -> String {
-    match remark {
-        Remark::SettingRemoved(key) => format!(
-            "the setting {} named the server of the old value, and is removed",
-            server_setting(key)
-        ),
-        Remark::SettingAdded(key, url) => format!(
-            "the new value of {key} does not go to the provider's base URL, so the provider gets \
-             the setting {}={url}; remove that if the value is valid at both",
-            server_setting(key)
-        ),
-        Remark::SettingIgnored(key) => format!(
-            "the new value of {key} goes to its routes, although the setting {} names another \
-             server; correct or remove that setting",
-            server_setting(key)
-        ),
-        Remark::AddressIgnored(key) => format!(
-            "the new value of {key} stays at its own server, because the provider's address is \
-             that of another credential; to move it, give it again with the setting {}=URL",
-            server_setting(key)
-        ),
+impl Trial<'_> {
+    /// Refuses a request that leaves the server of a key open, and removes outdated settings.
+    fn follow_remarks(&mut self, supplied: &Supplied) -> Result<(), Error> {
+        // New settings that no credential follows are a mistake.
+        let has_follower = !supplied.given.is_empty()
+            || !supplied.named.is_empty()
+            || (self.draft.refreshes().values()).any(|refresh| !refresh.is_key_command());
+
+        for (key, remark) in &self.remarks {
+            let setting = server_setting(key);
+            let warning = match remark {
+                Remark::Unclear(host) => {
+                    let problem = format!(
+                        "has {0}, but the old value of {key} belongs to another server. Name the \
+                         server of the new value with --config {setting}=URL, or by its route in a \
+                         file. If {0} is outdated, remove it",
+                        origin_of(host)
+                    );
+                    return Err(error::invalid_field("config", &problem));
+                }
+                Remark::LeftBehind(host) if !has_follower => {
+                    let problem = format!(
+                        "would give the stored {key} to {0}. If that is another server, give its \
+                         key in the same change. If {key} is valid there, add the setting {setting}={0}",
+                        origin_of(host)
+                    );
+                    return Err(error::invalid_field("config", &problem));
+                }
+                Remark::LeftBehind(host) => format!(
+                    "{key} stays with its server; if it is valid at {0}, give the setting {setting}={0}",
+                    origin_of(host)
+                ),
+                Remark::OutdatedSetting if supplied.has_server(key) => format!(
+                    "{key} goes to its routes, although the setting {setting} names another \
+                     server; correct or remove that setting"
+                ),
+                Remark::OutdatedSetting => {
+                    let removal = [(setting.clone(), None)].into();
+                    (self.moves.edits).push(settings_command(self.draft.provider(), removal));
+                    self.draft.remove_setting(&setting);
+                    format!(
+                        "the setting {setting} named the server of the old value, and is removed"
+                    )
+                }
+            };
+            self.moves.warnings.push(warning);
+        }
+        Ok(())
+    }
+}
+
+/// Gives the draft those routes that the command moves to another credential of their server.
+fn follow_successors(draft: &mut Draft<'_>, steps: &Steps) {
+    for edit in &steps.command.edits {
+        if let Command::SetRoute(set) = edit
+            && let Some(old) = draft.routes().iter().find(|old| old.name == set.name)
+        {
+            let new = Route {
+                credential: set.credential.clone(),
+                is_doubtful: set.is_doubtful,
+                ..old.clone()
+            };
+            draft.edit_route(&set.name, Some(new));
+        }
     }
 }
 

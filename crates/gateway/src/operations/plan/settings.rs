@@ -1,10 +1,12 @@
 //! Checks a provider's settings, so that none is stored that would silently have no effect.
 
+use std::collections::BTreeSet;
+
 use evermint_core::command::Refusal;
 use evermint_core::destinations::{ALLOW_VENDOR_HOSTS, SERVER_PREFIX, server_setting};
 use evermint_core::id::CredentialKey;
+use evermint_core::identity::Identity;
 use evermint_core::profile::binding::Binding;
-use evermint_core::profile::login::setting;
 use evermint_core::profile::{Format, Profile};
 use evermint_core::provider::Provider;
 use evermint_core::suggest;
@@ -12,92 +14,68 @@ use evermint_core::suggestion::inert;
 use evermint_core::upstream::UpstreamUrl;
 use evermint_core::version::Feature;
 
-use super::Planner;
-use super::refresh::PlannedRefresh;
+use super::names::{is_setting, unknown_credential, unknown_setting};
+use super::planner::Planner;
+use super::stages::{PlannedRefresh, StaticValues};
 use crate::error::{self, Error};
-use crate::validate::entry;
+use crate::validate::{RequestValidator, entry};
 
 impl Planner<'_> {
-    /// Checks the new settings that the profile does not know. One that looks like a base URL is
-    /// refused, because calls would silently go elsewhere. Any other only gets a warning, since
-    /// programs can read it from their route. A connector for users' keys refuses all of them,
-    /// because its server cannot be corrected once it has keys.
-    pub(super) fn check_unknown_settings(
+    /// Refuses a new setting or static credential whose name the provider's type does not declare.
+    pub(super) fn check_names(
         &self,
         provider: &Provider,
         refreshes: &[PlannedRefresh],
-    ) -> Result<Vec<String>, Error> {
-        let Some(profile) = self.profile else {
-            return Ok(Vec::new());
-        };
-        self.check_base_urls(provider)?;
-
-        let mut warnings = Vec::new();
-        let base_url_settings =
-            Vec::from_iter(profile.inference.iter().flat_map(|api| &api.base_url_from));
-        for (name, value) in &self.change.config {
-            if self.is_server_setting(provider, refreshes, name) {
-                value
-                    .parse::<UpstreamUrl>()
-                    .map_err(|problem| error::invalid_field(&entry("config", name), problem))?;
-                continue;
-            }
-
-            // Skip the settings that are known, that have become material, or that do not change.
-            let is_known = profile.config.iter().any(|key| key.is_called(name))
-                || base_url_settings.contains(&name)
-                || setting::ALL.contains(&name.as_str())
-                || name == ALLOW_VENDOR_HOSTS;
-            if is_known
-                || !provider.config.contains_key(name)
-                || self
-                    .stored
-                    .is_some_and(|old| old.config.get(name) == Some(value))
-            {
-                continue;
-            }
-
-            let problem = format!("is no setting of the type {}", profile.id);
-            let is_address = ["base_url", "endpoint", "endpoint_url", "api_base"]
-                .iter()
-                .any(|end| name.to_ascii_lowercase().ends_with(end));
-            let is_used =
-                |setting: &&String| profile.config_value(&provider.config, setting).is_some();
-
-            // Refuse it only if the profile has its own setting for a base URL, which is not set.
-            if is_address
-                && !base_url_settings.iter().any(is_used)
-                && let Some(own) = base_url_settings.first()
-            {
-                return Err(error::invalid_field(
-                    &entry("config", name),
-                    &format!("{problem}, so calls would not go there; use {own}"),
-                ));
-            }
-
-            if self.user_key().is_some() {
-                let known = Vec::from_iter(profile.config.iter().map(|key| key.name.as_str()));
-                let problem = if known.is_empty() {
-                    format!("{problem}, which has none")
-                } else {
-                    format!("{problem}, which has {}", known.join(", "))
-                };
-                return Err(error::invalid_field(&entry("config", name), &problem));
-            }
-
-            let remedy = self.remedy(provider, refreshes, name, value);
-            warnings.push(format!(
-                "{} {problem}, so Evermint does not use it; {remedy}",
-                inert(name)
-            ));
+        values: &StaticValues,
+    ) -> Result<(), Error> {
+        let allows_vendor = self.change.config.get(ALLOW_VENDOR_HOSTS);
+        if allows_vendor.is_some_and(|value| value.trim().parse::<bool>().is_err()) {
+            let field = entry("config", ALLOW_VENDOR_HOSTS);
+            return Err(error::invalid_field(&field, "must be true or false"));
         }
-        warnings.extend(self.unreached_server_of_user_keys(provider));
-        Ok(warnings)
+        let Some(profile) = self.profile else {
+            return Ok(());
+        };
+        let mut fields = RequestValidator::default();
+        for key in values.keys() {
+            let mints = !refreshes.is_empty();
+            if let Some(problem) = unknown_credential(profile, provider, self.change, key, mints) {
+                fields.problem(entry("credentials", key.as_str()), problem);
+            }
+        }
+
+        let minted = refreshes.iter().map(|new| &new.id.key);
+        let keys = provider.credentials.iter().chain(values.keys());
+        let keys = keys.chain(minted).chain(self.user_key());
+        let keys = BTreeSet::from_iter(keys.map(CredentialKey::as_str));
+
+        // A stored setting may have been meant to choose a role. Beside the host's identity, it
+        // would leave sandboxes with all of the host's permissions.
+        let mut stored = self.credentials().flat_map(|c| &c.refresh);
+        let becomes_host = self.asked_identity() == Some(Identity::Host)
+            && stored.all(|refresh| refresh.config.identity() != Some(Identity::Host));
+
+        for (name, value) in &provider.config {
+            let old = self.stored.and_then(|old| old.config.get(name));
+            let is_new = self.change.config.contains_key(name)
+                && old.is_none_or(|old| old.trim() != value.trim());
+            let field = entry("config", name);
+
+            if (name.strip_prefix(SERVER_PREFIX)).is_some_and(|key| keys.contains(key)) {
+                if is_new && let Err(problem) = value.parse::<UpstreamUrl>() {
+                    fields.problem(field, problem);
+                }
+            } else if (is_new || becomes_host) && !is_setting(profile, name) {
+                fields.problem(field, unknown_setting(profile, name, &keys));
+            }
+        }
+        fields.finish(|| Some(()))?;
+        self.check_base_urls(provider)
     }
 
     /// A warning if `server.KEY` lets the keys of a connector's users reach no model. The setting
     /// leads no calls anywhere, and the connector's routes cannot have a URL.
-    fn unreached_server_of_user_keys(&self, connector: &Provider) -> Option<String> {
+    pub(super) fn unreached_server_of_user_keys(&self, connector: &Provider) -> Option<String> {
         let (key, profile) = self.user_key().zip(self.profile)?;
         let mut settings = profile.inference.iter().flat_map(|api| &api.base_url_from);
         let base_url = settings.next()?;
@@ -116,24 +94,6 @@ impl Planner<'_> {
              URL as {base_url} too, as in {}",
             update.in_workspace(&connector.workspace)
         ))
-    }
-
-    /// Whether a setting names the server of a credential that the provider has or gets.
-    fn is_server_setting(
-        &self,
-        provider: &Provider,
-        refreshes: &[PlannedRefresh],
-        name: &str,
-    ) -> bool {
-        name.strip_prefix(SERVER_PREFIX).is_some_and(|key| {
-            provider
-                .credentials
-                .iter()
-                .any(|stored| stored.as_str() == key)
-                || self.change.credentials.contains_key(key)
-                || self.user_key().is_some_and(|own| own.as_str() == key)
-                || refreshes.iter().any(|new| new.id.key.as_str() == key)
-        })
     }
 
     /// Checks new base URLs with a query or plain HTTP, which depend on the replica's settings and

@@ -1,7 +1,9 @@
 //! Tables of requests, and what [`plan`] makes of them.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use evermint_core::command::Command;
 use evermint_core::id::Workspace;
 use evermint_core::profile::refresh::RefreshRequest;
 use evermint_proto::reason::Reason;

@@ -5,18 +5,12 @@
 
 use std::time::{Duration, SystemTime};
 
-use evermint_core::key_command::PlainFormat;
+use evermint_core::key_command::{NoKey, PlainFormat, check_key};
 use evermint_core::mint::Minted;
 use evermint_core::secret::Secret;
 
 use super::output::{PrintedToken, UnusableOutput, owner_in_jwt};
 use crate::oauth::lifetime;
-
-/// The longest key in bytes. Servers accept no longer header.
-const KEY_MAX: usize = 16 << 10;
-
-/// What `jq -r`, `aws --output text` and scripts print for a field that does not exist.
-const MISSING: [&str; 5] = ["null", "none", "nil", "undefined", "n/a"];
 
 pub(super) fn parse(output: &[u8], format: PlainFormat) -> Result<PrintedToken, UnusableOutput> {
     let mut output = output.strip_prefix("\u{feff}".as_bytes()).unwrap_or(output);
@@ -31,23 +25,13 @@ pub(super) fn parse(output: &[u8], format: PlainFormat) -> Result<PrintedToken, 
     }
     let key = str::from_utf8(output.trim_ascii()).map_err(|_| UnusableOutput::NotOneWord)?;
 
-    if key.is_empty() || MISSING.iter().any(|word| key.eq_ignore_ascii_case(word)) {
-        return Err(UnusableOutput::Missing);
-    }
-    if key.len() > KEY_MAX {
-        return Err(UnusableOutput::TooLong);
-    }
-    if key.starts_with(['{', '[', '<', '"', '\'']) {
-        return Err(UnusableOutput::Structured);
-    }
-    if key.contains('\n') {
-        return Err(UnusableOutput::SeveralLines);
-    }
-    if !key.bytes().all(|byte| byte.is_ascii_graphic())
-        || !key.bytes().any(|byte| byte.is_ascii_alphanumeric())
-    {
-        return Err(UnusableOutput::NotOneWord);
-    }
+    check_key(key).map_err(|problem| match problem {
+        NoKey::Missing => UnusableOutput::Missing,
+        NoKey::TooLong => UnusableOutput::TooLong,
+        NoKey::Structured => UnusableOutput::Structured,
+        NoKey::SeveralLines => UnusableOutput::SeveralLines,
+        NoKey::NotOneWord => UnusableOutput::NotOneWord,
+    })?;
 
     let lifetime = lifetime::left_in_jwt(key, SystemTime::now());
     if lifetime == Some(Duration::ZERO) {
@@ -94,7 +78,7 @@ mod tests {
 
     #[test]
     fn anything_but_one_word_is_refused() {
-        let long = "k".repeat(KEY_MAX + 1);
+        let long = "k".repeat((16 << 10) + 1);
         for output in [
             "",
             " \n",

@@ -15,7 +15,7 @@ use evermint_core::credential::{
     Credential, Doubt, LostMint, Phase, Reason, Refresh, Ticket, Verdict,
 };
 use evermint_core::derived;
-use evermint_core::destinations::{Destinations, ProviderDestinations};
+use evermint_core::destinations::ProviderDestinations;
 use evermint_core::failover::Failover;
 use evermint_core::id::ProviderId;
 use evermint_core::material_expiry;
@@ -96,7 +96,7 @@ pub(crate) fn provider(
         config: given_settings(&provider.config),
         credentials: state
             .credentials_of(provider)
-            .map(|c| credential(state, c, &destinations.for_key(&c.id.key), now))
+            .map(|c| credential(state, c, &destinations, now))
             .collect(),
         labels: provider.labels.clone(),
         version: provider.version,
@@ -107,9 +107,10 @@ pub(crate) fn provider(
 fn credential(
     state: &State,
     credential: &Credential,
-    destinations: &Destinations,
+    servers: &ProviderDestinations<'_>,
     now: UnixMs,
 ) -> v1::Credential {
+    let destinations = servers.for_key(&credential.id.key);
     let value = credential.value.as_ref();
     v1::Credential {
         key: credential.id.key.to_string(),
@@ -131,6 +132,8 @@ fn credential(
             .map(ToString::to_string)
             .collect(),
         destinations: destinations.all().iter().map(ToString::to_string).collect(),
+        withheld: !destinations.withheld.is_empty() && destinations.all().is_empty(),
+        destination_doubt: servers.doubt_about(&credential.id.key).unwrap_or_default(),
     }
 }
 
@@ -380,6 +383,7 @@ pub(crate) fn refresh(
         on_trial: false,
         change_pending: refresh.pending().is_some(),
         cause_kind: health.kind().as_str().to_owned(),
+        blocked_by: None,
         rejected_change: None,
     };
     replay::warn(state, catalog, credential, &mut status);

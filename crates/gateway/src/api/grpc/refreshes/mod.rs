@@ -98,6 +98,12 @@ impl Refreshes for Services {
         let (state, refreshes) = refreshes.await?;
         let now = self.operations.replica.now();
 
+        let mut waits = Vec::new();
+        for credential in &refreshes {
+            waits.push(self.operations.why_waiting(credential));
+        }
+        let waits = futures::future::join_all(waits).await;
+
         Ok(Response::new(v1::GetRefreshStatusResponse {
             refused_keys: refreshes
                 .iter()
@@ -105,7 +111,15 @@ impl Refreshes for Services {
                 .collect(),
             refreshes: refreshes
                 .iter()
-                .filter_map(|c| encode::refresh(&state, self.operations.catalog(), c, now))
+                .zip(waits)
+                .filter_map(|(credential, blocked_by)| {
+                    let catalog = self.operations.catalog();
+                    let status = encode::refresh(&state, catalog, credential, now)?;
+                    Some(v1::RefreshStatus {
+                        blocked_by,
+                        ..status
+                    })
+                })
                 .collect(),
             position: state.meta.position.0,
             staleness_ms: self.operations.replica.view.staleness().map(millis),

@@ -28,7 +28,7 @@ use crate::operations::page::PageRequest;
 use crate::operations::plan::long_lived::LongLived;
 use crate::operations::plan::own_issuer::given_settings;
 use crate::operations::plan::refresh::stored_request;
-use crate::operations::plan::{grant, misnamed};
+use crate::operations::plan::{grant, key_text, names};
 use crate::operations::resources::Stored;
 use crate::validate::RequestValidator;
 
@@ -120,7 +120,7 @@ fn exported(
                     .credentials_of(stored)
                     .any(|c| grant::has_grant(stored, c));
 
-                let export = Draft::in_state(state, operations.catalog(), stored).export(state);
+                let export = Draft::in_state(state, operations.catalog(), stored).export();
                 declared.config = given_settings(&export.config);
                 let differences = export.differences.iter();
                 warnings.extend(differences.map(|pair| different_hosts(stored, pair)));
@@ -159,9 +159,7 @@ fn exported(
                          check it, and name the right one in credential_key",
                         encode::text(stored.token(provider))
                     ));
-                    if draft.repeats_guess(stored) {
-                        declared.credential_key.clear();
-                    }
+                    declared.credential_key.clear();
                 }
                 warnings.extend(omit_broken_headers(stored, provider, declared));
             }
@@ -261,6 +259,8 @@ fn provider(
         config: provider.config.clone(),
         ..Default::default()
     };
+    let entry = (operations.catalog()).for_type(state, &provider.workspace, &provider.kind);
+    let profile = entry.as_ref().map(|entry| entry.profile());
     for credential in state.credentials_of(provider) {
         if let Some(refresh) = refresh(operations, state, provider, credential) {
             declared.refreshes.push(refresh);
@@ -274,13 +274,17 @@ fn provider(
                 .credentials
                 .insert(credential.id.key.to_string(), served);
             let secret = operations.sealer().static_value(credential)?;
-            declared.allow_long_lived |= secret
-                .as_ref()
-                .and_then(Secret::expose_str)
-                .and_then(LongLived::recognize)
-                .is_some();
-            declared.allow_long_lived |=
-                misnamed::needs_permission(state, provider, &credential.id.key);
+            let text = secret.as_ref().and_then(Secret::expose_str);
+            let text = text.unwrap_or_default();
+            declared.allow_long_lived |= LongLived::recognize(text).is_some();
+
+            let key = &credential.id.key;
+            if let Some(profile) = profile {
+                declared.allow_long_lived |= key_text::read(profile, provider, key, text).is_err();
+                if !names::is_variable(profile, key.as_str()) {
+                    declared.extra_credentials.push(key.to_string());
+                }
+            }
         }
     }
     Ok(declared)

@@ -417,6 +417,7 @@ fn declared_provider(
         config: given.config,
         credentials: given.credentials,
         refresh: refreshes.next(),
+        extra_credentials: given.extra_credentials,
         allow_long_lived: given.allow_long_lived,
         ..Default::default()
     };

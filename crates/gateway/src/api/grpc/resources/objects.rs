@@ -26,7 +26,6 @@ use crate::auth::roles::Role;
 use crate::error;
 use crate::operations::plan::diff::Diff;
 use crate::operations::resources::Stored;
-use crate::operations::sandboxes::rule_warnings::rule_warnings;
 use crate::operations::webhooks::WebhookChanges;
 use crate::validate::RequestValidator;
 
@@ -103,21 +102,12 @@ pub(super) async fn apply<D: Declared>(
         .clone()
         .write(stored.as_ref(), &Run { services, ..run })
         .await?;
-    if let Some((object, written)) = run.stored::<D>(&copy.replica.latest(), declared.name()) {
+    if let Some((_, written)) = run.stored::<D>(&copy.replica.latest(), declared.name()) {
         if let Some(stored) = &stored {
             changes.compare("", &stored.fields(), &written.fields());
             written.describe(stored, &mut changes);
         } else {
             changes.compare("", &Value::Null, &written.grants());
-        }
-        changes
-            .warnings
-            .extend(real.narrowing_risks(&before, &object));
-        if let Stored::Sandbox(sandbox) = object {
-            let attachments = sandbox.attachments.values();
-            changes
-                .warnings
-                .extend(attachments.flat_map(|a| rule_warnings(&a.rules)));
         }
     }
 
