@@ -65,7 +65,13 @@ impl Agent {
         let knows_users = config.callers != Callers::Anyone && system::names_owners(address);
         let needs_secret = match config.callers {
             Callers::Anyone => false,
-            Callers::OwnUsers => !knows_users,
+            Callers::OwnUser if !knows_users => {
+                return Err(Error::setting(
+                    "listen",
+                    "would serve every user, because this system does not name the owners of connections; use --require-secret, or allow that with --insecure-network",
+                ));
+            }
+            Callers::OwnUser | Callers::OwnUsers => !knows_users,
             Callers::WithSecret => true,
         };
         let secret = needs_secret.then(|| {
@@ -186,16 +192,13 @@ impl Agent {
 
     /// The causes of its program's failure that the agent can neither see nor rule out.
     pub fn possible_causes(&self) -> Vec<String> {
-        let has_git_token = !self.git_hosts().is_empty();
         let recorder = self.state.recorder.as_ref();
         recorder.map_or_else(Vec::new, |recorder| {
-            recorder
-                .findings
-                .possible_causes(self.is_isolated(), has_git_token)
+            recorder.findings.possible_causes(self.is_isolated())
         })
     }
 
-    fn is_isolated(&self) -> bool {
+    pub(crate) fn is_isolated(&self) -> bool {
         let program = self.state.program.get();
         program.is_some_and(|program| program.is_isolated)
     }

@@ -115,10 +115,10 @@ pub enum Unbound {
 /// How to treat responses that contain the live token of their request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum EchoedTokens {
-    /// Log a warning and pass them on unchanged.
+    /// Put the placeholder in its place, or `*` if their length has to stay.
     #[default]
-    Report,
-    /// Also end them before the token. APIs are asked not to compress their responses.
+    Replace,
+    /// End them before the token. APIs are asked not to compress their responses.
     Block,
 }
 
@@ -128,6 +128,9 @@ pub enum Callers {
     /// Whoever reaches it.
     #[default]
     Anyone,
+    /// Root, and the user of this process. The agent does not start on a system that does not name
+    /// the owners of connections.
+    OwnUser,
     /// Root, and the users of this process and of its descendants. Like `WithSecret` on a system
     /// that does not name the owners of connections.
     OwnUsers,

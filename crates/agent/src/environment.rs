@@ -13,11 +13,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-use evermint_client::Snapshot;
 use evermint_environment::files::{BUNDLE, CERTIFICATES, PublicFiles};
 use evermint_environment::{
-    GOOGLE_METADATA, LocalAgent, Surroundings, git_hosts, own_secrets, process_variables,
-    rival_variables, vertex, write_program_files,
+    LocalAgent, concealed_variables, git_hosts, place, process_variables, rival_switches,
+    rival_variables, write_program_files,
 };
 
 use crate::access::overlap;
@@ -35,11 +34,14 @@ impl Agent {
     /// # Errors
     /// [`Error::State`] if a file that a variable names cannot be written.
     pub fn environment(&self) -> Result<BTreeMap<String, String>, Error> {
-        let surroundings = Surroundings {
-            is_isolated: false,
-            allows_metadata: self.state.destinations.allows_metadata(),
-        };
-        self.variables_over(process_variables(), &self.state.ca.files, surroundings)
+        // The settings from the user's AWS profile are no variables of this process.
+        let mut inherited = process_variables();
+        let mut variables = self.cloud_settings();
+        variables.retain(|name, value| inherited.get(name) != Some(value));
+        inherited.extend(variables.clone());
+
+        variables.extend(self.variables_over(inherited, &self.state.ca.files, false)?);
+        Ok(variables)
     }
 
     /// Like `environment`, for an isolated command, which cannot see the agent's state directory.
@@ -58,20 +60,17 @@ impl Agent {
         for name in [CERTIFICATES, BUNDLE] {
             files.write(name, &self.state.ca.files.read(name)?)?;
         }
-        let surroundings = Surroundings {
-            is_isolated: true,
-            allows_metadata: self.state.destinations.allows_metadata(),
-        };
-        self.variables_over(inherited, files, surroundings)
+        self.variables_over(inherited, files, true)
     }
 
     /// The user's settings for attached clouds, such as a region, that an isolated command inherits.
     pub fn cloud_settings(&self) -> BTreeMap<String, String> {
-        let mut variables = process_variables();
-        let snapshot = self.state.client.snapshot();
-        let names = vertex::inherited_settings(&snapshot, |name| variables.contains_key(name));
-        variables.retain(|name, _| names.contains(&name.as_str()));
-        variables
+        place::users_settings(&self.state.client.snapshot(), process_variables())
+    }
+
+    /// The text with each live secret replaced by its placeholder; `None` if it has none.
+    pub fn conceal(&self, text: &str) -> Option<String> {
+        self.state.client.snapshot().conceal(text)
     }
 
     /// The git hosts, such as `github.com`, for which the sandbox has a credential.
@@ -83,83 +82,63 @@ impl Agent {
     /// user's own credentials, which tools would prefer to the sandbox's. For example, `gh` prefers
     /// `GH_TOKEN` to the placeholder in `GITHUB_TOKEN`.
     pub fn replaced_variables(&self) -> BTreeSet<String> {
-        &self.served_by_metadata() | &rival_variables(&self.state.client.snapshot())
+        let snapshot = self.state.client.snapshot();
+        let mut replaced = &self.served_by_metadata() | &rival_variables(&snapshot);
+
+        // An isolated command has a switch only if the user has named it.
+        if !self.is_isolated() {
+            replaced.extend(rival_switches(&snapshot));
+        }
+        replaced
     }
 
     /// Computes the variables to set on top of `inherited`. `files` already has the CA
     /// certificates, and receives the other files.
     fn variables_over(
         &self,
-        inherited: BTreeMap<String, String>,
+        mut inherited: BTreeMap<String, String>,
         files: &PublicFiles,
-        surroundings: Surroundings,
+        is_isolated: bool,
     ) -> Result<BTreeMap<String, String>, Error> {
         let snapshot = self.state.client.snapshot();
-
-        // With Google's metadata endpoint, its SDKs also need the provider's non-secret settings,
-        // such as the project and the region.
-        let google = self.server.local.serves(Cloud::Google);
-        let google =
-            google.and_then(|metadata| provider(&snapshot, metadata, &self.state.target).ok());
+        let local = &self.server.local;
         let agent = LocalAgent {
             address: self.address(),
             metadata_address: self.local_address(),
             secret: self.secret.as_ref().and_then(|secret| secret.expose_str()),
             served_by_metadata: self.served_by_metadata(),
-            google_settings: google.map(|provider| provider.plain),
-            surroundings,
-            target: &self.state.target,
+            serves_google: local.serves(Cloud::Google).is_some(),
+            serves_aws: local.serves(Cloud::Aws).is_some(),
+            is_isolated,
         };
 
+        // An isolated command also gets those of the user's variables that are nothing but a secret.
+        let mut variables = concealed_variables(&snapshot, &inherited);
+        if is_isolated {
+            let placeholders = snapshot.lasting_environment();
+            let mut others = concealed_variables(&snapshot, &process_variables());
+            others.retain(|_, value| placeholders.values().any(|own| own == value));
+            others.append(&mut variables);
+            variables = others;
+        }
+        let replaced = &agent.served_by_metadata | &rival_variables(&snapshot);
+        variables.retain(|name, _| !replaced.contains(name) && !name.starts_with("EVERMINT_"));
+        inherited.extend(variables.clone());
+
         let path = inherited.get("PATH").cloned();
-        let passed = inherited.clone();
-        let (mut variables, settings) = agent.environment(&snapshot, inherited, files)?;
-        if settings.has_only_agents_azure_identity
-            && let Some(path) = path
-        {
+        let (set, settings) = agent.environment(&snapshot, inherited, files)?;
+        variables.extend(set);
+        if let Some(metadata) = local.serves(Cloud::Azure) {
+            warn_of_further_live_tokens(&self.state, metadata);
+        } else if let Some(path) = path.filter(|_| is_isolated) {
             azure_cli::install(&snapshot, files, &path, &mut variables)?;
         }
-        self.report_own_secrets(&snapshot, &passed, &variables);
         overlap::warn(&snapshot);
-        if let Some(metadata) = self.server.local.serves(Cloud::Azure) {
-            warn_of_further_live_tokens(&self.state, metadata);
-        }
-        if let Some(recorder) = &self.state.recorder {
-            let providers = &settings.unoffered_azure_providers;
-            recorder.findings.set_unoffered_providers(providers);
-        }
 
         // An agent starts only one command.
         self.state.program.get_or_init(|| settings);
         self.metadata_environment(&mut variables, files)?;
         Ok(variables)
-    }
-
-    /// Warns of the providers' secrets among the variables that are `passed` to a command. One that
-    /// it does not get may explain a failure.
-    fn report_own_secrets(
-        &self,
-        snapshot: &Snapshot,
-        passed: &BTreeMap<String, String>,
-        set: &BTreeMap<String, String>,
-    ) {
-        let mut users = process_variables();
-        users.extend(passed.clone());
-        let removed = self.served_by_metadata();
-        users.retain(|name, _| !removed.contains(name));
-
-        for secret in own_secrets(snapshot, &users, set) {
-            if passed.contains_key(&secret.variable) {
-                tracing::warn!(
-                    "the program inherits your {}, which holds a real secret for provider {}; {}",
-                    secret.variable,
-                    secret.provider,
-                    secret.remedy()
-                );
-            } else if let Some(recorder) = &self.state.recorder {
-                recorder.findings.withheld_secret.get_or_init(|| secret);
-            }
-        }
     }
 
     /// The names of the credential variables, such as `AWS_ACCESS_KEY_ID`, of each provider that a
@@ -181,11 +160,11 @@ impl Agent {
         replaced
     }
 
-    /// Adds the variables through which each cloud's SDKs find its metadata endpoint, if that is
-    /// enabled.
+    /// Adds the variables through which the SDKs of AWS and Azure find their endpoint for live
+    /// tokens, if that is enabled.
     ///
-    /// The endpoints of AWS and Azure require a random key, which the SDK sends back with each
-    /// request. The key for AWS is written to `files`. Google's protocol has no key.
+    /// Both require a random key, which the SDK sends back with each request. The key for AWS is
+    /// written to `files`.
     fn metadata_environment(
         &self,
         variables: &mut BTreeMap<String, String>,
@@ -194,11 +173,6 @@ impl Agent {
         let mut set = |name: &str, value: String| variables.insert(name.to_owned(), value);
         let address = self.local_address();
         let local = &self.server.local;
-        if local.serves(Cloud::Google).is_some() {
-            for name in GOOGLE_METADATA {
-                set(name, address.to_string());
-            }
-        }
         if local.serves(Cloud::Aws).is_some() {
             let path = files.write_with_mode("aws-key", local.aws_key.as_bytes(), 0o600)?;
             set(

@@ -130,7 +130,8 @@ pub use evermint_core::profile::binding::Binding;
 pub use evermint_core::profile::refusal::RefusalRule;
 pub use evermint_proto::v1::{
     AccessPolicy, Call, CallReport, CallTotals, CredentialHeader, ExtendedPolicy, McpPattern,
-    McpRules, PlainVariable, Problem, QueryPattern, RequestPattern, RuleSet, TokenUsage,
+    McpRules, PlainVariable, Problem, ProviderSetting, QueryPattern, RequestPattern, RuleSet,
+    TokenUsage,
 };
 pub use follow::check_in::AgentConnection;
 pub use follow::report::Report;

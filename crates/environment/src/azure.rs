@@ -34,6 +34,17 @@ pub fn entra_tokens(snapshot: &Snapshot) -> impl Iterator<Item = Credential<'_>>
     })
 }
 
+/// Whether Azure's default credentials get one of these tokens. A static one that is no JWT, such as a
+/// personal token of Azure DevOps, is for no resource of Entra.
+pub fn has_default_credentials(snapshot: &Snapshot) -> bool {
+    entra_tokens(snapshot).any(|token| {
+        let value = token.token().value();
+        token.key() == TOKEN
+            || !token.scopes().is_empty()
+            || value.is_some_and(|value| value.expose().starts_with(b"eyJ"))
+    })
+}
+
 /// Whether the sandbox has a credential for Azure OpenAI, or a route with its API.
 pub(crate) fn is_attached(snapshot: &Snapshot) -> bool {
     let has_credential = snapshot.credential(TOKEN).or(snapshot.credential(KEY));

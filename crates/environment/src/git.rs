@@ -5,6 +5,8 @@
 //! helper returns the credential's placeholder as the password, and the agent replaces that with
 //! the real token.
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use evermint_client::Snapshot;
 
 use crate::variables::Variables;
@@ -13,6 +15,9 @@ use crate::variables::Variables;
 /// unlike `GIT_CONFIG_COUNT`: agents that hide variables named `*KEY*` from their tools would break
 /// every git command.
 const PARAMETERS: &str = "GIT_CONFIG_PARAMETERS";
+
+/// The most bytes of `~/.netrc` that are read.
+const NETRC_MAX: usize = 1 << 20;
 
 /// A word in the name of a token's variable, and the user name that its service expects with the
 /// token.
@@ -38,11 +43,17 @@ struct Login {
 /// Adds a credential helper for each host of these credentials. `proxy` is the URL of the agent.
 pub(crate) fn configure(variables: &mut Variables, snapshot: &Snapshot, proxy: &str) {
     let mut settings: Vec<String> = Vec::new();
+    let logins = logins(variables, snapshot);
+    let netrc = variables
+        .inherited("HOME")
+        .map(|home| format!("{home}/.netrc"));
+    let netrc = netrc.and_then(|file| evermint_files::read_text(file.as_ref(), NETRC_MAX).ok());
+    let netrc = netrc.as_ref().map_or("", |text| text.as_str());
     for Login {
         host,
         user,
         placeholder,
-    } in logins(variables, snapshot)
+    } in &logins
     {
         // The helper is a shell command. A placeholder has no characters that a shell interprets.
         let helper = format!(
@@ -52,10 +63,49 @@ pub(crate) fn configure(variables: &mut Variables, snapshot: &Snapshot, proxy: &
         settings.push(format!("'credential.https://{host}.helper='"));
         settings.push(format!("'credential.https://{host}.helper={helper}'"));
         settings.push(format!("'http.https://{host}.proxy={proxy}'"));
+
+        // git prefers a login in that file to any helper, but not to a header.
+        let name = host.split(':').next().unwrap_or(host);
+        if netrc
+            .split_whitespace()
+            .any(|word| word == name || word == "default")
+        {
+            let login = STANDARD.encode(format!("{user}:{placeholder}"));
+            settings.push(format!(
+                "'http.https://{host}.extraHeader=Authorization: Basic {login}'"
+            ));
+        }
+
+        // Over SSH, git would use the user's own key.
+        if !logins
+            .iter()
+            .any(|other| host.ends_with(&format!(".{}", other.host)))
+        {
+            let prefixes = ssh_prefixes(host).into_iter();
+            settings.extend(prefixes.map(|ssh| format!("'url.https://{host}/.insteadOf={ssh}'")));
+        }
     }
     if !settings.is_empty() {
         variables.append(PARAMETERS, &settings.join(" "));
     }
+}
+
+/// The beginnings of the SSH remotes at a git host, which may have a port.
+pub fn ssh_prefixes(host: &str) -> Vec<String> {
+    if host.contains('*') {
+        return Vec::new();
+    }
+    let name = host.split(':').next().unwrap_or(host);
+    vec![
+        format!("git@{name}:"),
+        format!("git@{name}:/"),
+        format!("ssh://git@{name}/"),
+        format!("ssh://git@{name}:22/"),
+        format!("git+ssh://git@{name}/"),
+        // GitHub, GitLab and Bitbucket offer these for networks that block port 22.
+        format!("ssh://git@ssh.{name}:443/"),
+        format!("ssh://git@altssh.{name}:443/"),
+    ]
 }
 
 /// Like `configure`, for variables that are written to an env file and so cannot contain quotes.

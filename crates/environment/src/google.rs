@@ -10,9 +10,10 @@
 //! [`Variables`] has three ways to give a value: `set` replaces any other, `impose` only the user's,
 //! and `offer` none.
 
-use evermint_client::{PlainVariable, Route, Snapshot};
+use evermint_client::{Route, Snapshot};
 
 use crate::address::AgentAddress;
+use crate::place::Choices;
 use crate::route_api::Vendor;
 use crate::routes::{DUMMY_KEY, bare, serving};
 use crate::variables::Variables;
@@ -23,20 +24,17 @@ const USE_VERTEX: &str = "GOOGLE_GENAI_USE_VERTEXAI";
 /// A newer name of the same switch.
 const USE_ENTERPRISE: &str = "GOOGLE_GENAI_USE_ENTERPRISE";
 /// The region that the user has chosen.
-pub(crate) const LOCATION: &str = "GOOGLE_CLOUD_LOCATION";
+const LOCATION: &str = "GOOGLE_CLOUD_LOCATION";
 /// Replaces the host of every client for Vertex AI, even of one with its own project and identity.
 pub(crate) const VERTEX_BASE_URL: &str = "GOOGLE_VERTEX_BASE_URL";
 
 /// Sets the variables for a route or for live tokens, or none if the sandbox has neither.
-///
-/// `live_settings` are those of the provider whose live tokens the agent serves, if it does.
 pub(crate) fn configure(
     variables: &mut Variables,
     snapshot: &Snapshot,
     agent: &AgentAddress<'_>,
-    live_settings: Option<&[&PlainVariable]>,
+    has_live_tokens: bool,
 ) {
-    let has_live_tokens = live_settings.is_some();
     let default_route = serving(snapshot, "google_").first().copied();
 
     // Live tokens already reach Vertex AI, so only a route to another API is needed beside them.
@@ -44,8 +42,8 @@ pub(crate) fn configure(
     if let Some(route) = default_route.filter(is_needed) {
         set_route_variables(variables, route, agent, has_live_tokens);
         select_api(variables, snapshot, route, agent);
-    } else if let Some(settings) = live_settings {
-        use_live_tokens(variables, settings);
+    } else if has_live_tokens {
+        use_live_tokens(variables);
     }
 }
 
@@ -63,12 +61,12 @@ pub(crate) fn is_routed_at_vertex(snapshot: &Snapshot) -> bool {
 ///
 /// The program may name a region in its code. But frameworks drop that argument when they find an
 /// API key such as the dummy key, so the agent never learns of it.
-pub(crate) fn warn_of_open_region(variables: &Variables, snapshot: &Snapshot) {
+pub(crate) fn warn_of_open_region(variables: &Variables, snapshot: &Snapshot, choices: &Choices) {
     let is_routed = variables.own("GOOGLE_GEMINI_BASE_URL").is_some();
     if let Some(&route) = serving(snapshot, "google_").first()
         && is_routed
         && vertex::has_two_regions(route)
-        && !variables.has(LOCATION)
+        && choices.get(snapshot, route.provider(), LOCATION).is_none()
     {
         tracing::warn!(
             "Google's SDKs follow route {:?}, which has no fixed region, and frameworks such as \
@@ -91,7 +89,11 @@ fn set_route_variables(
     // For Vertex AI, Gemini CLI prefers this key to the metadata endpoint. The user's may be for
     // other APIs of Google.
     if !has_live_tokens {
-        variables.offer("GOOGLE_API_KEY", DUMMY_KEY);
+        let key = variables
+            .own("GEMINI_API_KEY")
+            .unwrap_or(DUMMY_KEY)
+            .to_owned();
+        variables.offer("GOOGLE_API_KEY", key);
     }
     if route.model().contains("gemini") {
         variables.offer("GEMINI_MODEL", bare(route));
@@ -108,7 +110,11 @@ fn select_api(
 ) {
     // With a project or a location, a client for Vertex AI ignores the dummy key, and so the route.
     let has_place = variables.has("GOOGLE_CLOUD_PROJECT") || variables.has(LOCATION);
-    if Vendor::Vertex.is_behind(route) && !has_place {
+
+    // With a key for the Gemini API, that gets the calls for other models.
+    let is_for_vertex =
+        Vendor::Vertex.is_behind(route) && snapshot.credential("GEMINI_API_KEY").is_none();
+    if is_for_vertex && !has_place {
         variables.set(USE_VERTEX, "true");
 
         // The agent would not recognize the user's own key, which the SDK prefers.
@@ -125,7 +131,7 @@ fn select_api(
     }
 
     // A client for Vertex AI uses the preview version by default, and one for the Gemini API does not.
-    if Vendor::Vertex.is_behind(route) {
+    if is_for_vertex {
         variables.offer("GOOGLE_GENAI_API_VERSION", "v1beta1");
     }
 
@@ -142,17 +148,15 @@ fn select_api(
 
 /// Google's SDKs get the token from the metadata endpoint and call Vertex AI directly. Any key
 /// would prevent that.
-fn use_live_tokens(variables: &mut Variables, settings: &[&PlainVariable]) {
-    let setting = |name: &str| {
-        let found = settings.iter().find(|plain| plain.key == name);
-        found.map(|plain| plain.value.as_str())
-    };
+fn use_live_tokens(variables: &mut Variables) {
+    let own = |name: &str| variables.own(name).map(str::to_owned);
+    let (project, region) = (own("VERTEX_AI_PROJECT_ID"), own(vertex::REGION));
     let has_key = variables.has("GEMINI_API_KEY") || variables.has("GOOGLE_API_KEY");
-    let Some(project) = setting("VERTEX_AI_PROJECT_ID").filter(|_| !has_key) else {
+    let Some(project) = project.filter(|_| !has_key) else {
         return;
     };
     variables.offer(USE_VERTEX, "true");
     variables.offer("GOOGLE_CLOUD_PROJECT", project);
-    let region = setting("VERTEX_AI_REGION").filter(|region| !region.is_empty());
-    variables.offer(LOCATION, region.unwrap_or("global"));
+    let region = region.filter(|region| !region.is_empty());
+    variables.offer(LOCATION, region.as_deref().unwrap_or("global"));
 }

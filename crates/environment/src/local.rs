@@ -7,19 +7,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
-use evermint_client::{PlainVariable, Snapshot};
-use evermint_core::suggestion::Target;
+use evermint_client::Snapshot;
 
 use crate::address::AgentAddress;
-use crate::default_credentials::{self, Source, Surroundings};
 use crate::env_file::EnvFile;
 use crate::files::{FileError, PublicFiles};
+use crate::place::Choices;
 use crate::routes::DUMMY_KEY;
-use crate::switches::GoogleDefaults;
 use crate::tool_hosts::{self, NamedServer};
 use crate::variables::{Variables, placeholders};
 use crate::{
-    azure, gateway_urls, git, google, models, rivals, runtimes, shadowed, switches, vertex, watsonx,
+    aws, azure, default_credentials, gateway_urls, git, google, models, place, rivals, runtimes,
+    vertex, watsonx,
 };
 
 /// An agent as such a program sees it.
@@ -32,30 +31,23 @@ pub struct LocalAgent<'a> {
     pub secret: Option<&'a str>,
     /// The variables of providers whose live tokens are served. They get no placeholder.
     pub served_by_metadata: BTreeSet<String>,
-    /// The settings of the provider whose live tokens Google's metadata endpoint serves.
-    pub google_settings: Option<Vec<&'a PlainVariable>>,
-    /// What else the program can reach.
-    pub surroundings: Surroundings,
-    /// The cluster for the commands that warnings suggest.
-    pub target: &'a Target,
+    /// Whether Google's metadata endpoint serves live tokens.
+    pub serves_google: bool,
+    /// Whether the endpoint for AWS does.
+    pub serves_aws: bool,
+    /// Whether the program has its own home directory and network.
+    pub is_isolated: bool,
 }
 
 /// What the agent has to know about its program's environment in order to serve it.
 #[derive(Debug, Default)]
 pub struct ProgramSettings {
-    /// The region of Vertex AI that the user has chosen for Google's SDKs.
-    pub google_region: Option<String>,
+    /// The projects and regions that the user has chosen.
+    pub choices: Choices,
     /// Vendors' hosts without a credential to which the program may send the dummy key.
     pub routed_hosts: Vec<&'static str>,
     /// The servers that the agent, and not the user, has named in a tool's variable.
     pub named_servers: Vec<NamedServer>,
-    /// Whether the program has its own identity for Azure, which the agent must not replace.
-    pub has_own_azure_identity: bool,
-    /// Whether it is isolated and gets Azure's default credentials from the agent. It then has no
-    /// login that these could displace.
-    pub has_only_agents_azure_identity: bool,
-    /// The providers whose tokens Azure's default credentials would yield if it were isolated.
-    pub unoffered_azure_providers: Vec<String>,
     /// Whether it has its own home directory and network.
     pub is_isolated: bool,
 }
@@ -79,94 +71,67 @@ impl LocalAgent<'_> {
         };
         let mut placeholders = placeholders(snapshot);
         placeholders.retain(|name, _| !self.served_by_metadata.contains(name));
+        let env_file = EnvFile::read();
+        let choices = Choices::new(snapshot, &inherited, &env_file);
 
         let mut variables = Variables::new(inherited, placeholders);
         rivals::set_aliases(&mut variables, snapshot, Variables::has);
         git::configure(&mut variables, snapshot, &agent.proxy());
-        let env_file = EnvFile::read();
         let named_servers = tool_hosts::configure(&mut variables, snapshot, Some(&env_file));
         runtimes::use_proxy(&mut variables, &agent);
         runtimes::configure(&mut variables, files, self.address)?;
         gateway_urls::configure(&mut variables, snapshot, &agent);
+        place::configure(&mut variables, snapshot, &choices);
         models::configure(
             &mut variables,
             snapshot,
             &agent,
-            self.google_settings.as_deref(),
+            &choices,
+            self.serves_google,
         );
+        self.configure_default_credentials(&mut variables, snapshot, files)?;
 
-        let [of_google, of_azure] = self.configure_default_credentials(&mut variables, snapshot);
+        // The program does not get these variables of the user, so they leave room for an offer.
+        variables.disinherit(&rivals::rival_variables(snapshot));
         watsonx::offer_key(&mut variables, snapshot, &env_file);
-
-        let google_defaults = match of_google {
-            _ if self.google_settings.is_some() => GoogleDefaults::LiveToken,
-            Some(Source::Agent | Source::AgentOrHost) => GoogleDefaults::Placeholder,
-            Some(Source::Own(_) | Source::Nowhere) | None => GoogleDefaults::Own,
-        };
-        switches::warn(&variables, snapshot, google_defaults);
-        switches::warn_of_aws_region(&variables, snapshot, self.target);
-        shadowed::warn(snapshot, self.target);
-        google::warn_of_open_region(&variables, snapshot);
-        env_file.warn_of_hidden_names(&variables);
+        google::warn_of_open_region(&variables, snapshot, &choices);
+        if !self.is_isolated {
+            env_file.warn_of_hidden_names(&variables);
+        }
 
         let settings = ProgramSettings {
-            google_region: variables.inherited(google::LOCATION).map(str::to_owned),
+            choices,
             routed_hosts: routed_hosts(&variables, snapshot),
             named_servers,
-            has_own_azure_identity: matches!(of_azure, Some(Source::Own(_))),
-            has_only_agents_azure_identity: self.surroundings.is_isolated
-                && of_azure == Some(Source::Agent),
-            unoffered_azure_providers: self.unoffered_azure_providers(snapshot),
-            is_isolated: self.surroundings.is_isolated,
+            is_isolated: self.is_isolated,
         };
         Ok((variables.into_set(), settings))
     }
 
-    /// The providers for which `configure_default_credentials` sets nothing, only because the
-    /// program is not isolated.
-    fn unoffered_azure_providers(&self, snapshot: &Snapshot) -> Vec<String> {
-        let has_live_token = azure::entra_tokens(snapshot)
-            .any(|token| self.served_by_metadata.contains(token.key()));
-        if self.surroundings.is_isolated
-            || has_live_token
-            || azure::entra_credential(snapshot).is_some()
-        {
-            return Vec::new();
-        }
-
-        azure::entra_tokens(snapshot)
-            .map(|token| token.provider().to_owned())
-            .collect()
-    }
-
-    /// Returns where the SDKs of Google and of Azure find their credentials. It is `None` for a cloud
-    /// for which the program has no placeholder.
+    /// A provider that lacks its credential counts too, because its rules would not hold for the
+    /// user's own login.
     fn configure_default_credentials(
         &self,
         variables: &mut Variables,
         snapshot: &Snapshot,
-    ) -> [Option<Source>; 2] {
-        let (address, surroundings) = (self.metadata_address, self.surroundings);
+        files: &PublicFiles,
+    ) -> Result<(), FileError> {
+        let lacks = |name: &str| snapshot.rival_variables().iter().any(|rival| rival == name);
+        let (address, is_isolated) = (self.metadata_address, self.is_isolated);
 
-        // The SDKs do not get these variables of the user, so they are no source.
-        variables.disinherit(&rivals::rival_variables(snapshot));
-
-        let google = vertex::credential(snapshot)
-            .filter(|_| self.google_settings.is_none())
-            .map(|token| default_credentials::google(variables, token, address, surroundings));
-
-        // `DefaultAzureCredential` stays with the first source that has worked, so a program could
-        // lose a login that the agent does not detect. Only Azure OpenAI is worth that risk.
-        let for_other_service = if surroundings.is_isolated {
-            azure::entra_tokens(snapshot).next()
-        } else {
-            None
-        };
-        let azure = azure::entra_credential(snapshot)
-            .or(for_other_service)
-            .filter(|token| !self.served_by_metadata.contains(token.key()))
-            .map(|token| default_credentials::azure(variables, token, address, surroundings));
-        [google, azure]
+        if self.serves_google
+            || vertex::credential(snapshot).is_some()
+            || lacks(default_credentials::GOOGLE_FILE)
+        {
+            default_credentials::google(variables, files, address, is_isolated)?;
+        }
+        if azure::has_default_credentials(snapshot) || lacks("AZURE_CLIENT_SECRET") {
+            default_credentials::azure(variables, address, is_isolated);
+        }
+        if !is_isolated && (self.serves_aws || lacks("AWS_ACCESS_KEY_ID")) {
+            aws::use_empty_profile(variables, files)?;
+        }
+        Ok(())
     }
 }
 

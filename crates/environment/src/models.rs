@@ -8,9 +8,11 @@
 //! `set` replaces any value, `impose` replaces only the user's, and `offer` replaces none. `own`
 //! returns a value from the sandbox or the agent, such as a placeholder.
 
-use evermint_client::{PlainVariable, Route, Snapshot};
+use evermint_client::{Route, Snapshot};
 
 use crate::address::AgentAddress;
+use crate::place::Choices;
+use crate::route_api::Vendor;
 use crate::routes::{DUMMY_KEY, bare, serving};
 use crate::variables::Variables;
 use crate::{azure, google, vertex, watsonx};
@@ -18,20 +20,20 @@ use crate::{azure, google, vertex, watsonx};
 /// An older name of `OPENAI_BASE_URL`, and the only one that LlamaIndex reads.
 pub(crate) const OPENAI_API_BASE: &str = "OPENAI_API_BASE";
 
-/// Sets the variables for the SDKs of OpenAI, Azure, Anthropic, Google and IBM. `google` has the
-/// settings of the provider whose live tokens the agent serves as Google's metadata server, if it
-/// does.
+/// Sets the variables for the SDKs of OpenAI, Azure, Anthropic, Google and IBM.
+/// `has_live_google` says whether the agent serves live tokens as Google's metadata server.
 pub(crate) fn configure(
     variables: &mut Variables,
     snapshot: &Snapshot,
     agent: &AgentAddress<'_>,
-    google: Option<&[&PlainVariable]>,
+    choices: &Choices,
+    has_live_google: bool,
 ) {
     openai(variables, snapshot, agent);
     azure::configure(variables, snapshot, agent);
     anthropic(variables, &serving(snapshot, "anthropic_"), agent);
-    vertex::configure_region(variables, snapshot);
-    google::configure(variables, snapshot, agent, google);
+    vertex::configure_claude_region(variables, snapshot, choices);
+    google::configure(variables, snapshot, agent, has_live_google);
     watsonx::configure(variables);
 }
 
@@ -78,6 +80,15 @@ fn anthropic(variables: &mut Variables, routes: &[Route<'_>], agent: &AgentAddre
     };
     let url = key_and_url(variables, "ANTHROPIC_API_KEY", agent);
     variables.set("ANTHROPIC_BASE_URL", url);
+
+    // Claude Code reports nothing to Anthropic if it runs at another vendor, but takes any route for
+    // Anthropic's API.
+    if routes
+        .iter()
+        .any(|route| !Vendor::Anthropic.is_behind(*route))
+    {
+        variables.offer("CLAUDE_CODE_DISABLE_NONESSENTIAL_TRAFFIC", "1");
+    }
     if !default.model().contains("claude") {
         return;
     }

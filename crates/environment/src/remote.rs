@@ -12,8 +12,9 @@ use evermint_client::Snapshot;
 
 use crate::address::AgentAddress;
 use crate::files::{BUNDLE, FileError, PublicFiles, to_pem};
+use crate::place::Choices;
 use crate::variables::{Variables, placeholders};
-use crate::{git, java, models, rivals, runtimes, tls_proxy};
+use crate::{gateway_urls, git, java, models, rivals, runtimes, tls_proxy};
 
 const GIT_CONFIG: &str = "gitconfig";
 
@@ -45,7 +46,8 @@ impl RemoteAgent<'_> {
             runtimes::name_files(&mut variables, dir);
             git::configure_by_file(&mut variables, snapshot, format!("{dir}/{GIT_CONFIG}"));
         }
-        models::configure(&mut variables, snapshot, &agent, None);
+        gateway_urls::configure(&mut variables, snapshot, &agent);
+        models::configure(&mut variables, snapshot, &agent, &Choices::default(), false);
 
         let mut variables = variables.into_set();
         if let Some(dir) = self.files

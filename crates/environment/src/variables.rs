@@ -31,13 +31,6 @@ impl Variables {
         self.inherited.get(name).map(String::as_str)
     }
 
-    /// Whether the user has turned a switch on.
-    pub(crate) fn is_on(&self, name: &str) -> bool {
-        self.inherited(name).is_some_and(|value| {
-            !["0", "false", "no", "off"].contains(&value.to_ascii_lowercase().as_str())
-        })
-    }
-
     /// The value that the sandbox or the agent has set.
     pub(crate) fn own(&self, name: &str) -> Option<&str> {
         self.set.get(name).map(String::as_str)

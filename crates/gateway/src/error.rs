@@ -332,10 +332,14 @@ pub(crate) fn login_required(login: LoginRequired, workspace: &Workspace) -> Err
     let user = inert(user);
     let problem = match grant.as_str() {
         "missing" => format!("user {user} has not connected {connector}"),
+        "other-account" => format!("user {user} has connected another account to {connector}"),
         _ => format!("the grant of user {user} for {connector} has expired or was revoked"),
     };
     let message = if grant == "missing" && link_path.is_empty() {
         format!("user {user} has not stored an API key for {connector}")
+    } else if grant == "other-account" {
+        let attach = suggest!("sandbox attach SANDBOX {}", connector).in_workspace(workspace);
+        format!("{problem}; {attach} lets the sandbox use it")
     } else {
         format!("{problem}; create a link for the user with POST {link_path} or {command}")
     };

@@ -22,7 +22,7 @@ credentials:
           - name: region
             aliases: [AWS_REGION, AWS_DEFAULT_REGION]
             description: The region of the STS endpoint
-            required: true
+            default: us-east-1
             format: label
           - name: role_session_name
             aliases: [AWS_ROLE_SESSION_NAME]
@@ -61,7 +61,7 @@ credentials:
           - name: region
             aliases: [AWS_REGION, AWS_DEFAULT_REGION]
             description: The region of the STS endpoint
-            required: true
+            default: us-east-1
             format: label
           - name: role_session_name
             aliases: [AWS_ROLE_SESSION_NAME]
@@ -89,7 +89,6 @@ config:
     aliases: [region, AWS_DEFAULT_REGION]
     description: The region
     format: label
-    default: us-east-1
     env_vars: [AWS_REGION, AWS_DEFAULT_REGION]
 # The domains of all partitions in botocore's partitions.json.
 endpoints:

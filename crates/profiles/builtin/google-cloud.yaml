@@ -86,7 +86,7 @@ credentials:
           - name: service_account_email
             description: The service account to impersonate
       - strategy: oauth2-refresh-token
-        narrow: {keys: [scope]}
+        narrow: {keys: [scope], grant: stays}
         token_url: https://oauth2.googleapis.com/token
         replay: reusable
         revoke_url: https://oauth2.googleapis.com/revoke
@@ -109,7 +109,7 @@ credentials:
             secret: true
 config:
   - name: GOOGLE_CLOUD_PROJECT
-    aliases: [project, project_id, GCP_PROJECT_ID]
+    aliases: [project, project_id, GCP_PROJECT_ID, GCLOUD_PROJECT, CLOUDSDK_CORE_PROJECT]
     description: The project
     format: segment
     env_vars: [GOOGLE_CLOUD_PROJECT]
@@ -120,6 +120,8 @@ config:
     env_vars: [GOOGLE_CLOUD_QUOTA_PROJECT]
 endpoints:
   - {host: "*.googleapis.com", port: 443, protocol: rest}
+  # Regional endpoints, the only ones of Model Armor and of regional secrets.
+  - {host: "*.*.rep.googleapis.com", port: 443, protocol: rest}
   # Artifact Registry. Its hosts name a location and a format, and the customer is in the path.
   - {host: "*.pkg.dev", port: 443, protocol: rest}
 discovery:

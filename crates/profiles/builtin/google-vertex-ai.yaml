@@ -90,7 +90,7 @@ credentials:
           - name: service_account_email
             description: The service account to impersonate
       - strategy: oauth2-refresh-token
-        narrow: {keys: [scope]}
+        narrow: {keys: [scope], grant: stays}
         token_url: https://oauth2.googleapis.com/token
         replay: reusable
         revoke_url: https://oauth2.googleapis.com/revoke
@@ -121,6 +121,9 @@ config:
       - ANTHROPIC_VERTEX_PROJECT_ID
       - GOOGLE_CLOUD_PROJECT
       - GCP_PROJECT_ID
+      - GCLOUD_PROJECT
+      - GOOGLE_VERTEX_PROJECT
+      - VERTEXAI_PROJECT
     description: The Google Cloud project; defaults to the project in the key file
     format: segment
     env_vars: [VERTEX_AI_PROJECT_ID, ANTHROPIC_VERTEX_PROJECT_ID]
@@ -133,6 +136,8 @@ config:
       - CLOUD_ML_REGION
       - GOOGLE_CLOUD_LOCATION
       - GOOGLE_CLOUD_REGION
+      - GOOGLE_VERTEX_LOCATION
+      - VERTEXAI_LOCATION
     description: The region, or global, us, eu; defaults to the region in the base URL, and to global for Claude
     format: label
     default: us-central1

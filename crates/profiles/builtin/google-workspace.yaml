@@ -16,7 +16,7 @@ credentials:
         revoke_url: https://oauth2.googleapis.com/revoke
         revocation: {reach: account}
         authorization_endpoint: https://accounts.google.com/o/oauth2/v2/auth?access_type=offline&prompt=consent
-        authorization_scopes: ["https://www.googleapis.com/auth/gmail.readonly", "https://www.googleapis.com/auth/drive.readonly", "https://www.googleapis.com/auth/calendar.readonly"]
+        authorization_scopes: [openid, "https://www.googleapis.com/auth/gmail.readonly", "https://www.googleapis.com/auth/drive.readonly", "https://www.googleapis.com/auth/calendar.readonly"]
         login_idle_days: 180
         material:
           - {name: client_id, aliases: [GOOGLE_CLIENT_ID], required: true}

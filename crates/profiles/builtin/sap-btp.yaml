@@ -21,8 +21,10 @@ credentials:
 config:
   - {name: SAP_SUBDOMAIN, aliases: [subdomain], description: The subdomain in the URL of the service key, required: true, format: label}
   - {name: SAP_REGION, aliases: [region], description: "The region in the URL of the service key, such as eu10", required: true, format: label}
+  # Other customers run their own applications in SAP's domain.
+  - {name: API_HOST, aliases: [api_host], description: The host of the API that takes the token, required: true, format: host}
 endpoints:
-  - {host: "**.hana.ondemand.com", port: 443, protocol: rest}
+  - {host: "{API_HOST}", port: 443, protocol: rest}
 discovery:
   credentials: [access_token]
 annotations:

@@ -21,8 +21,6 @@ pub mod openshell_paths;
 
 pub use mcp::{McpPattern, McpRules};
 
-/// The protocols whose rules are about the method and the path of HTTP requests.
-const ENFORCED_PROTOCOLS: [&str; 3] = ["", "rest", "websocket"];
 /// The fields that can limit requests: a preset such as `read-only`, a list of allowed requests,
 /// and one of denied requests.
 const RULE_FIELDS: [&str; 3] = ["access", "rules", "deny_rules"];
@@ -38,7 +36,7 @@ const NOT_ENFORCED: [(&str, &str); 5] = [
 const ALWAYS_INSPECTED: &str = "the agent terminates TLS, and serves only HTTP at this endpoint";
 
 const ONLY_AUDITED: &str = "is audit, so the rules are not enforced: violations are only recorded";
-const NO_BODIES: &str = "the agent does not inspect GraphQL messages";
+const NO_BODIES: &str = "the agent only tells GraphQL queries from other operations";
 
 /// The rules that agents enforce at one endpoint.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -146,24 +144,18 @@ fn read(endpoint: &Endpoint, warn: &mut Warn<'_>) -> EndpointRules {
         ..EndpointRules::default()
     };
     let protocol = endpoint.protocol.to_ascii_lowercase();
-    if protocol == "mcp" {
+    if protocol == "mcp" || field("mcp").is_some() {
         found.mcp = mcp::read(&endpoint.policy, warn);
         found.audit = found.mcp.is_some() && field("enforcement").is_some_and(|m| m == "audit");
         if found.audit {
             warn("enforcement", ONLY_AUDITED);
         }
-        return found;
-    }
-    if field("mcp").is_some() {
-        warn("mcp", "has no effect without `protocol: mcp`");
-    }
-    if !ENFORCED_PROTOCOLS.contains(&protocol.as_str()) {
-        let is_limit = |name: &&'static str| field(name).is_some_and(|value| value != "full");
-        let problem = format!(
-            "is not enforced for the protocol {protocol}: the agent checks only methods and paths, so all requests pass"
-        );
-        for name in RULE_FIELDS.into_iter().filter(is_limit) {
-            warn(name, &problem);
+        if field("access").is_some_and(|access| access != "full") && found.mcp.is_none() {
+            warn(
+                "access",
+                "says nothing about MCP tools, so all requests are refused; use `rules`",
+            );
+            found.rules.deny.push(pattern(&Value::Null).0);
         }
         return found;
     }
@@ -175,7 +167,11 @@ fn read(endpoint: &Endpoint, warn: &mut Warn<'_>) -> EndpointRules {
                 "is not read-only, read-write or full, and counts as read-only",
             );
         }
-        found.rules.access = level.or(Some(AccessLevel::ReadOnly));
+        found.rules.access = match level.unwrap_or(AccessLevel::ReadOnly) {
+            // A GraphQL query is a POST, and this level reads its body.
+            AccessLevel::ReadOnly if protocol == "graphql" => Some(AccessLevel::ReadCode),
+            level => Some(level),
+        };
     }
     // An empty list beside a preset is OpenShell's default; alone, it allows nothing.
     let is_empty = endpoint
@@ -215,10 +211,8 @@ fn read(endpoint: &Endpoint, warn: &mut Warn<'_>) -> EndpointRules {
         // Empty rules would allow everything, so add a pattern that denies every request.
         rules.deny.push(pattern(&Value::Null).0);
     } else if rules.access == Some(AccessLevel::Full) && !rules.allow.is_empty() {
-        warn(
-            "rules",
-            "is not enforced: `access: full` allows all requests",
-        );
+        warn("access", "has no effect beside `rules`, which allow less");
+        rules.access = None;
     }
     match field("enforcement") {
         Some(mode) if mode == "audit" && found.rules.restrict() => {

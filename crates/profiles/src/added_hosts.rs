@@ -55,4 +55,5 @@ pub(crate) const ADDED_HOSTS: &[&str] = &[
     "nuget.{GITHUB_HOST}",
     "rubygems.{GITHUB_HOST}",
     "copilot-api.{GITHUB_HOST}",
+    "*.*.rep.googleapis.com",
 ];

@@ -7,7 +7,8 @@ use std::collections::BTreeSet;
 
 use evermint_client::placeholder::host_matches;
 use evermint_client::{Credential, Snapshot};
-use evermint_environment::vertex::operators_region;
+use evermint_environment::place::given_setting;
+use evermint_environment::vertex;
 use http::{HeaderMap, Method, Uri};
 
 use super::policy::RuleSets;
@@ -26,7 +27,7 @@ pub(crate) fn warn(snapshot: &Snapshot) {
     for narrow in snapshot.credentials() {
         let limit = if has_rules(narrow) {
             "rules"
-        } else if operators_region(snapshot, narrow.provider()).is_some() {
+        } else if given_setting(snapshot, narrow.provider(), vertex::REGION).is_some() {
             "region"
         } else {
             continue;

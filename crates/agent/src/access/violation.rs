@@ -116,7 +116,7 @@ impl Violation {
                 "change the rules in the provider's profile".to_owned()
             }
             (Source::Route, _) => format!(
-                "give its model a route with {}, or set the routes without --limit-models",
+                "give its model a route with {}, or set the routes with --no-limit-models",
                 suggest!("inference set NAME --provider {} --model MODEL", provider)
             ),
             (Source::Attachment, ViolationKind::Denied(rule)) => {

@@ -57,17 +57,26 @@ pub(super) fn choose_azure<'a>(
     snapshot: &'a Snapshot,
     requested: &str,
 ) -> Result<Credential<'a>, MetadataProblem> {
+    let name = normalize_resource(requested);
+    let has_exactly = |token: Credential<'_>| current_resources(token).any(|own| own == name);
+
+    // Foundry's projects need their own resource, although its models also take Azure OpenAI's.
+    let is_foundry =
+        name.starts_with("ai.azure.") && azure::entra_tokens(snapshot).any(has_exactly);
     if let Some(token) = azure::entra_credential(snapshot)
         && is_for_azure_openai(token, requested)
+        && (has_exactly(token) || !is_foundry)
     {
         return Ok(token);
     }
 
-    let name = normalize_resource(requested);
     let mut matching = Vec::from_iter(
         azure::entra_tokens(snapshot)
             .filter(|token| current_resources(*token).any(|own| is_same(&own, &name))),
     );
+    if is_foundry {
+        matching.retain(|token| has_exactly(*token));
+    }
     if matching.is_empty() {
         let logins = login_resources(snapshot).into_iter();
         let logins = logins.filter(|(_, own)| is_same(own, &name));
@@ -183,11 +192,21 @@ fn refuse_unless(
     }
 }
 
+/// The claim `tid` of a credential's current token.
+pub(super) fn tenant(credential: Credential<'_>) -> Option<String> {
+    let claims = claims(credential.token().value()?.expose_str()?)?;
+    Some(claims.get("tid")?.as_str()?.to_owned())
+}
+
+/// `None` unless the token is a JWT.
+fn claims(token: &str) -> Option<Value> {
+    let payload = URL_SAFE_NO_PAD.decode(token.split('.').nth(1)?).ok()?;
+    serde_json::from_slice(&payload).ok()
+}
+
 /// The claim `aud` of a JWT; empty for other tokens.
 fn audience_claim(token: &str) -> Vec<String> {
-    let payload = token.split('.').nth(1);
-    let payload = payload.and_then(|payload| URL_SAFE_NO_PAD.decode(payload).ok());
-    let claims = payload.and_then(|json| serde_json::from_slice::<Value>(&json).ok());
+    let claims = claims(token);
     let audiences = match claims.as_ref().and_then(|claims| claims.get("aud")) {
         Some(Value::Array(several)) => several.iter().collect(),
         one => Vec::from_iter(one),

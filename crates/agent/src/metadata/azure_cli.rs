@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use evermint_client::Snapshot;
+use evermint_environment::azure::has_default_credentials;
 use evermint_environment::files::{FileError, PublicFiles};
 
 use crate::metadata::audience::{choose_azure, known_azure_resources};
@@ -15,13 +16,18 @@ const SCRIPT: &str = include_str!("az.sh");
 /// The line of the script that the resources replace.
 const RESOURCES: &str = "    # RESOURCES\n";
 
-/// Writes the stand-in, and puts it first on the `PATH` in `variables`. `path` is the inherited one.
+/// Writes the stand-in if the sandbox has a token for it, and puts it first on the `PATH` in
+/// `variables`. `path` is the inherited one.
 pub(crate) fn install(
     snapshot: &Snapshot,
     files: &PublicFiles,
     path: &str,
     variables: &mut BTreeMap<String, String>,
 ) -> Result<(), FileError> {
+    if !has_default_credentials(snapshot) {
+        return Ok(());
+    }
+
     // A resource is a user's text, and becomes a pattern of the shell.
     let is_plain = |text: &str| {
         let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-:/".contains(&byte);

@@ -3,7 +3,7 @@
 //! ([reference](https://cloud.google.com/compute/docs/metadata/predefined-metadata-keys)).
 
 use http::header::CONTENT_TYPE;
-use http::{HeaderName, HeaderValue, Response, StatusCode};
+use http::{HeaderName, HeaderValue, Request, Response, StatusCode};
 use serde_json::json;
 
 use crate::error_response::{json_response, text};
@@ -13,7 +13,8 @@ use crate::metadata::{
     DEFAULT_LIFETIME, MetadataProblem, ProviderCredentials, audience, remaining_lifetime,
     secret_text,
 };
-use crate::upstream::body::Body;
+use crate::upstream::body::{self, Body};
+use crate::upstream::request_body::RequestBody;
 
 /// A header that requests and responses must have.
 const FLAVOR: (HeaderName, HeaderValue) = (
@@ -22,6 +23,25 @@ const FLAVOR: (HeaderName, HeaderValue) = (
 );
 /// The prefix of all paths.
 const ROOT: &str = "/computeMetadata/v1";
+
+/// The most bytes of the form of a token exchange.
+const FORM_MAX: usize = 16 << 10;
+
+/// Converts a token exchange (RFC 8693) to the metadata server's request for the same scopes. `None`
+/// for anything else, so that a forged request for a URL gets no token.
+pub(crate) async fn from_exchange(request: Request<RequestBody>) -> Option<Request<()>> {
+    let form = body::read(request.into_body(), FORM_MAX).await.ok()?;
+    let mut fields = std::str::from_utf8(&form).ok()?.split('&');
+    fields
+        .clone()
+        .find(|field| field.starts_with("subject_token="))?;
+
+    let scopes = fields.find_map(|field| field.strip_prefix("scope="));
+    let scopes = scopes.unwrap_or_default();
+    let path = format!("{ROOT}/instance/service-accounts/default/token?exchange=1&scopes={scopes}");
+    let (name, value) = FLAVOR;
+    Request::get(path).header(name, value).body(()).ok()
+}
 
 /// Whether a path belongs to the metadata server.
 pub(crate) fn is_path(path: &str) -> bool {
@@ -34,7 +54,11 @@ pub(crate) fn serve(
     provider: Result<ProviderCredentials<'_>, MetadataProblem>,
     request: &MetadataRequest<'_>,
 ) -> Response<Body> {
-    let mut response = answer(provider, request);
+    flavored(answer(provider, request))
+}
+
+/// Marks a response as one of the metadata server.
+pub(super) fn flavored(mut response: Response<Body>) -> Response<Body> {
     let (name, value) = FLAVOR;
     response.headers_mut().insert(name, value);
     response
@@ -100,7 +124,7 @@ impl MetadataServer<'_> {
                 Some("aliases") => plain("default\n"),
                 Some("email") => plain(self.email()),
                 Some("scopes") => plain(format!("{SCOPE}\n")),
-                Some("token") => self.token()?,
+                Some("token") => self.token(request)?,
                 Some("identity") => return self.identity(request),
                 _ => return Ok(None),
             },
@@ -111,7 +135,7 @@ impl MetadataServer<'_> {
         json!({"aliases": ["default"], "email": self.email(), "scopes": [SCOPE]})
     }
 
-    fn token(&self) -> Result<Response<Body>, MetadataProblem> {
+    fn token(&self, request: &MetadataRequest<'_>) -> Result<Response<Body>, MetadataProblem> {
         let (access_token, lifetime) = match &self.provider.placeholder {
             Some(placeholder) => (placeholder.as_str(), DEFAULT_LIFETIME),
             None => {
@@ -122,11 +146,14 @@ impl MetadataServer<'_> {
                 )
             }
         };
-        let body = json!({
+        let mut body = json!({
             "access_token": access_token,
             "expires_in": lifetime.as_secs(),
             "token_type": "Bearer",
         });
+        if request.parameter("exchange").is_some() {
+            body["issued_token_type"] = "urn:ietf:params:oauth:token-type:access_token".into();
+        }
         Ok(json_response(StatusCode::OK, &body))
     }
 

@@ -93,7 +93,7 @@ impl MetadataProblem {
 pub(crate) struct ProviderCredentials<'a> {
     pub(crate) name: &'a str,
     /// Variables that are not secret.
-    pub(crate) plain: Vec<&'a PlainVariable>,
+    plain: Vec<&'a PlainVariable>,
     pub(crate) credentials: Vec<Credential<'a>>,
     /// If this is set, it is served as the access token, and `credentials` is empty.
     placeholder: Option<String>,

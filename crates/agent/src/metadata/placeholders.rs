@@ -5,13 +5,13 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use evermint_client::placeholder::as_default;
+use evermint_client::placeholder::{as_default, with_tenant};
 use evermint_client::{Credential, Snapshot};
 use evermint_environment::{DECISIONS, azure, vertex};
 use http::{Method, Request, Response, StatusCode};
 use serde_json::json;
 
-use crate::error_response::json_response;
+use crate::error_response::{json_response, text};
 use crate::metadata::request::MetadataRequest;
 use crate::metadata::{
     DEFAULT_LIFETIME, MetadataProblem, ProviderCredentials, audience, google, google_scopes,
@@ -22,10 +22,15 @@ use crate::upstream::body::Body;
 /// The path for tokens in Azure's instance metadata service.
 const AZURE_PATH: &str = "/metadata/identity/oauth2/token";
 
+const OWN_AZURE_LOGIN: &str =
+    "to use your own login instead, put `env AZURE_TOKEN_CREDENTIALS=dev` in front of the program";
+const OWN_GOOGLE_LOGIN: &str = "to use your own login instead, put `env GOOGLE_APPLICATION_CREDENTIALS=\
+    $HOME/.config/gcloud/application_default_credentials.json` in front of the program";
+
 /// Whether the sandbox has a credential that either cloud's SDKs can ask for.
 pub(crate) fn has_any(state: &AgentState) -> bool {
     let snapshot = state.client.snapshot();
-    vertex::credential(&snapshot).is_some() || serves_azure(state, &snapshot)
+    vertex::credential(&snapshot).is_some() || azure::has_default_credentials(&snapshot)
 }
 
 /// Answers a request for a metadata service. `None` if the sandbox has no credential for it.
@@ -41,7 +46,7 @@ pub(crate) fn serve<B>(state: &AgentState, request: &Request<B>) -> Option<Respo
     let snapshot = state.client.snapshot();
 
     if request.path.trim_end_matches('/') == AZURE_PATH {
-        return serves_azure(state, &snapshot).then(|| azure_token(&snapshot, &request));
+        return azure::has_default_credentials(&snapshot).then(|| azure_token(&snapshot, &request));
     }
     if !google::is_path(request.path) {
         return None;
@@ -55,7 +60,10 @@ pub(crate) fn serve<B>(state: &AgentState, request: &Request<B>) -> Option<Respo
         log_choice("Google", &scopes, &chosen);
         match chosen {
             Ok(chosen) => token = chosen,
-            Err(problem) => return Some(google::serve(Err(problem), &request)),
+            Err(problem) => {
+                let reason = format!("{problem}; {OWN_GOOGLE_LOGIN}\n");
+                return Some(google::flavored(text(problem.status(), reason)));
+            }
         }
     }
 
@@ -66,15 +74,6 @@ pub(crate) fn serve<B>(state: &AgentState, request: &Request<B>) -> Option<Respo
         &state.target,
     );
     Some(google::serve(Ok(provider), &request))
-}
-
-/// Without a token for Azure OpenAI, only a program that has no identity to lose is served.
-fn serves_azure(state: &AgentState, snapshot: &Snapshot) -> bool {
-    match state.program.get() {
-        Some(program) if program.has_own_azure_identity => false,
-        Some(program) if program.has_only_agents_azure_identity => true,
-        _ => azure::entra_credential(snapshot).is_some(),
-    }
 }
 
 fn log_choice(cloud: &str, requested: &str, chosen: &Result<Credential<'_>, MetadataProblem>) {
@@ -111,9 +110,15 @@ fn azure_token(snapshot: &Snapshot, request: &MetadataRequest<'_>) -> Response<B
     let chosen = audience::choose_azure(snapshot, &resource);
     log_choice("Azure", &resource, &chosen);
     let placeholder = match chosen {
-        Ok(token) => placeholder(snapshot, token).unwrap_or_default(),
-        // SDKs go on to their next source after these words.
-        Err(problem) => return refuse(format!("Identity not found: {problem}")),
+        // `az login --identity` takes the tenant from the token.
+        Ok(token) => {
+            let plain = placeholder(snapshot, token).unwrap_or_default();
+            let tenant = audience::tenant(token);
+            tenant
+                .and_then(|tenant| with_tenant(&plain, &tenant))
+                .unwrap_or(plain)
+        }
+        Err(problem) => return refuse(format!("Identity not found: {problem}; {OWN_AZURE_LOGIN}")),
     };
 
     let now = SystemTime::now().duration_since(UNIX_EPOCH);

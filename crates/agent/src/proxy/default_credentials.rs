@@ -118,7 +118,7 @@ fn may_be_gcloud_login(token: Credential<'_>) -> bool {
     scopes.is_empty() || (has_cloud_scope && scopes.iter().any(|scope| scope == "openid"))
 }
 
-pub(super) fn bearer(headers: &HeaderMap) -> Option<&str> {
+fn bearer(headers: &HeaderMap) -> Option<&str> {
     let (scheme, token) = headers.get(AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
     scheme.eq_ignore_ascii_case("bearer").then_some(token)
 }

@@ -241,6 +241,12 @@ impl Destinations {
         Ok(PlainConnection { stream, proxy })
     }
 
+    /// Whether a target is the agent's listener for calls. A client whose proxy is set explicitly
+    /// sends the calls to its base URL through that.
+    pub(crate) fn is_agent(&self, target: &ProxyTarget) -> bool {
+        target.is_inference() || (target.is_loopback() && self.own.first() == Some(&target.port))
+    }
+
     /// Checks the addresses as far as they are known here: a proxy or the connection pool looks the
     /// name up again, and may use any of them.
     pub(super) async fn check_addresses(&self, endpoint: &ProxyTarget) -> Result<(), NoConnection> {

@@ -1,171 +1,178 @@
-//! Keeps a program's own key from a model gateway that only the agent has chosen.
+//! Serves the requests to the agent's own URL that go to a key's server instead of a route.
 //!
-//! [`evermint_environment::gateway_urls`] leads such calls to a path at the agent. They then go on
-//! like any other request to the gateway, but always with the provider's key, as along a route.
+//! [`evermint_environment::gateway_urls`] leads the calls for a model gateway to a path at the agent.
+//! They go on like any other request to the gateway, but only with a placeholder: the agent has chosen
+//! that server, so a program's own key may be for another.
 
 use std::sync::Arc;
 
-use evermint_client::{Auth, Snapshot};
-use evermint_environment::gateway_urls::{GatewayUrl, PATH_PREFIX, gateway_urls};
-use http::header::{AUTHORIZATION, HOST, LOCATION};
+use bytes::Bytes;
+use evermint_core::suggest;
+use evermint_environment::gateway_urls::PREFIXES;
+use http::header::{HOST, LOCATION, SET_COOKIE};
+use http::request::Parts;
 use http::uri::Scheme;
-use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode, Uri};
+use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Uri};
 
 use crate::error_response::ErrorResponse;
-use crate::metadata::placeholders::placeholder;
-use crate::proxy::target::ProxyTarget;
-use crate::proxy::{confinement, forward};
+use crate::proxy::placeholder::unreadable_body;
+use crate::proxy::program_body::ProgramBody;
+use crate::proxy::target::{ProxyTarget, default_port};
+use crate::proxy::{begin_record, fail, forward, is_bound};
 use crate::router::inference;
+use crate::router::vendor_key::KeyedCall;
 use crate::state::AgentState;
-use crate::upstream::body::Body;
+use crate::upstream::body::{self, Body};
 use crate::upstream::request_body::RequestBody;
 
-/// The headers in which the SDKs of OpenAI, Anthropic and NVIDIA send their key.
-const KEY_HEADERS: [HeaderName; 2] = [AUTHORIZATION, HeaderName::from_static("x-api-key")];
-
-const AZURE_KEY: &str = "api-key";
+/// Marks a request whose server the agent has chosen.
+#[derive(Clone, Copy)]
+pub(super) struct ChosenByAgent;
 
 /// Responds to a request for the agent's own model API.
 pub(crate) async fn serve_or_route(
     state: &Arc<AgentState>,
-    mut request: Request<RequestBody>,
+    request: Request<RequestBody>,
 ) -> Response<Body> {
-    let Some((endpoint, authority)) = redirect(state, &mut request) else {
-        return inference::serve(state, request).await;
-    };
-    let mut response = Box::pin(forward(state, &endpoint, Scheme::HTTPS, None, request)).await;
-    keep_at_agent(response.headers_mut(), &authority);
+    let (head, body) = request.into_parts();
+    if let Some((url, prefix)) = gateway_in_path(&head.uri) {
+        let mut response = Box::pin(send(state, &url, head, body)).await;
+        keep_at_agent(response.headers_mut(), &url, prefix);
+        return response;
+    }
+
+    match KeyedCall::from_request(&state.client.snapshot(), &head) {
+        Some(call) => Box::pin(serve_keyed(state, call, head, body)).await,
+        None => inference::serve(state, Request::from_parts(head, body)).await,
+    }
+}
+
+/// The gateway's URL in a path at the agent, and the beginning of that path.
+fn gateway_in_path(uri: &Uri) -> Option<(Uri, &'static str)> {
+    let target = uri.path_and_query()?.as_str();
+    PREFIXES.into_iter().find_map(|(scheme, prefix)| {
+        let url = format!("{scheme}{}", target.strip_prefix(prefix)?);
+        Some((url.parse().ok()?, prefix))
+    })
+}
+
+async fn serve_keyed(
+    state: &Arc<AgentState>,
+    call: KeyedCall,
+    head: Parts,
+    mut body: RequestBody,
+) -> Response<Body> {
+    let mut content = Bytes::new();
+    if call.needs_body() {
+        content = match body::read(body, state.limits.body_max).await {
+            Ok(content) => content,
+            Err(error) => return crate::proxy::errors::refuse(&unreadable_body(&error)),
+        };
+        body = RequestBody::from_bytes(content.clone());
+    }
+    if !call.takes_route(&state.client.snapshot(), &head, &content) {
+        return send(state, &call.url, head, body).await;
+    }
+
+    // The key's server may have a stored object that no route has.
+    let is_lookup = !head.method.as_str().starts_with('P');
+    let response = inference::serve(state, Request::from_parts(head.clone(), body)).await;
+    if is_lookup && response.status() == StatusCode::NOT_FOUND {
+        return send(state, &call.url, head, RequestBody::from_bytes(content)).await;
+    }
     response
 }
 
-/// Addresses a request to the gateway that its path names. Returns that gateway, and its spelling in
-/// the path.
-fn redirect<B>(state: &AgentState, request: &mut Request<B>) -> Option<(ProxyTarget, String)> {
-    let target = request.uri().path_and_query()?.as_str();
-    let url: Uri = format!("https://{}", target.strip_prefix(PATH_PREFIX)?)
-        .parse()
-        .ok()?;
-    let authority = url.authority()?.clone();
-    let endpoint = ProxyTarget::from_authority(&authority, Some(443))?;
+/// Sends a request to `url`, if a credential of the sandbox is for that server.
+async fn send(
+    state: &Arc<AgentState>,
+    url: &Uri,
+    mut head: Parts,
+    body: RequestBody,
+) -> Response<Body> {
+    let scheme = url.scheme().unwrap_or(&Scheme::HTTPS);
+    let target = url.authority().and_then(|authority| {
+        let endpoint = ProxyTarget::from_authority(authority, Some(default_port(scheme)))?;
+        Some((endpoint, HeaderValue::from_str(authority.as_str()).ok()?))
+    });
+    let Some((endpoint, host)) = target else {
+        return inference::serve(state, Request::from_parts(head, body)).await;
+    };
 
     let snapshot = state.client.snapshot();
-    let gateway = gateway_urls(&snapshot).find(|gateway| is_at(gateway, &endpoint))?;
-    replace_own_keys(
-        &snapshot,
-        &gateway,
-        &endpoint,
-        url.path(),
-        request.headers_mut(),
-    );
-    let host = HeaderValue::from_str(authority.as_str()).ok()?;
-    request.headers_mut().insert(HOST, host);
-    *request.uri_mut() = url;
-    Some((endpoint, authority.to_string()))
-}
-
-fn is_at(gateway: &GatewayUrl<'_>, endpoint: &ProxyTarget) -> bool {
-    let authority = gateway.authority.parse();
-    authority.is_ok_and(|authority| endpoint.is(&authority, &Scheme::HTTPS))
-}
-
-/// Removes each key that is no placeholder, and adds the provider's unless one remains.
-fn replace_own_keys(
-    snapshot: &Snapshot,
-    gateway: &GatewayUrl<'_>,
-    endpoint: &ProxyTarget,
-    path: &str,
-    headers: &mut HeaderMap,
-) {
-    // Without a resolver, the request is refused later, with the reason.
-    let Ok(resolver) = snapshot.resolver(&endpoint.host, endpoint.port, path) else {
-        return;
-    };
-    let mut has_removed = false;
-    for name in KEY_HEADERS {
-        let is_own =
-            |key: &HeaderValue| matches!(resolver.header(name.as_str(), key.as_bytes()), Ok(None));
-        if headers.get_all(&name).iter().any(is_own) {
-            headers.remove(&name);
-            has_removed = true;
-        }
-    }
-    if KEY_HEADERS.iter().any(|name| headers.contains_key(name)) {
-        return;
-    }
-
-    // OpenAI's classes for Azure read the variable too. Beside a placeholder, this header is meant
-    // for the gateway.
-    if headers
-        .get(AZURE_KEY)
-        .is_some_and(|key| matches!(resolver.header(AZURE_KEY, key.as_bytes()), Ok(None)))
-    {
-        headers.remove(AZURE_KEY);
-    } else if !has_removed {
-        return;
-    }
-
-    let credential = gateway.credential;
-    let (name, prefix) = match credential
-        .variables()
-        .first()
-        .map(|variable| &variable.auth)
-    {
-        Some(Auth::Header { name, prefix }) => (name.as_str(), prefix.as_str()),
-        _ => (AUTHORIZATION.as_str(), "Bearer "),
-    };
-    if let Some(placeholder) = placeholder(snapshot, credential)
-        && let Ok(name) = HeaderName::try_from(name)
-        && let Ok(value) = HeaderValue::try_from(format!("{prefix}{placeholder}"))
-    {
-        headers.insert(name, value);
-    }
-}
-
-/// Rewrites a redirect within the gateway, because clients drop their key when the origin changes.
-fn keep_at_agent(headers: &mut HeaderMap, authority: &str) {
-    let Some(location) = headers.get(LOCATION).and_then(|value| value.to_str().ok()) else {
-        return;
-    };
-    let path = location
-        .strip_prefix(&format!("https://{authority}"))
-        .unwrap_or(location);
-    if path.starts_with('/')
-        && !path.starts_with("//")
-        && let Ok(moved) = HeaderValue::try_from(format!("{PATH_PREFIX}{authority}{path}"))
-    {
-        headers.insert(LOCATION, moved);
-    }
-}
-
-/// Checks a request without a placeholder from a program that the agent has not started. Its variables
-/// have to suit older agents too, so they name the gateway itself.
-pub(super) fn check_remote<B>(
-    state: &AgentState,
-    snapshot: &Snapshot,
-    endpoint: &ProxyTarget,
-    request: &Request<B>,
-) -> Result<(), ErrorResponse> {
-    let is_below = |gateway: &GatewayUrl<'_>| {
-        let base_path = &gateway.address[gateway.authority.len()..];
-        is_at(gateway, endpoint) && request.uri().path().starts_with(base_path)
-    };
-    if state.program.get().is_none()
-        && let Some(gateway) = gateway_urls(snapshot).find(is_below)
-        && confinement::has_foreign_credential(snapshot, endpoint, request)?
+    let mut credentials = snapshot.credentials();
+    if !is_bound(state, &endpoint)
+        && !credentials.any(|c| c.has_local_gateway(&endpoint.host, endpoint.port))
     {
         let text = format!(
-            "the program's own key was not sent to {host}, because Evermint has set {} to that \
-             gateway and the key may be the vendor's; use the placeholder in {}, or if the key is \
-             for {host}, list that host in --allow-host",
-            gateway.variable,
-            gateway.credential.key(),
-            host = endpoint.host
+            "no key of this sandbox may be sent to {endpoint} without a route; set one with {}, and \
+             start the program again",
+            suggest!("inference set --provider PROVIDER --model MODEL")
         );
-        return Err(ErrorResponse::new(
-            StatusCode::FORBIDDEN,
-            "foreign-credential",
-            text,
-        ));
+        let error = ErrorResponse::new(StatusCode::FORBIDDEN, "unbound", text);
+        let record = begin_record(state, &head.method, &endpoint);
+        return fail(
+            state,
+            &endpoint,
+            &head,
+            ProgramBody::Unread(body),
+            &error,
+            record,
+        )
+        .await;
     }
-    Ok(())
+
+    head.headers.insert(HOST, host);
+    head.uri = url.clone();
+    head.extensions.insert(ChosenByAgent);
+    forward(
+        state,
+        &endpoint,
+        scheme.clone(),
+        None,
+        Request::from_parts(head, body),
+    )
+    .await
+}
+
+/// The response to such a request without a placeholder.
+pub(super) fn without_placeholder(endpoint: &ProxyTarget) -> ErrorResponse {
+    let text = format!(
+        "the call was not sent to {}, because it has no placeholder, and Evermint has chosen that \
+         gateway for the program; use the key in the provider's variable, or give the client the \
+         gateway's own URL together with its own key",
+        endpoint.host
+    );
+    ErrorResponse::new(StatusCode::FORBIDDEN, "foreign-credential", text)
+}
+
+/// Rewrites the redirects and cookies of a gateway for its path at the agent. Clients drop their key
+/// when the origin changes, and return a cookie only within its domain, path and scheme.
+fn keep_at_agent(headers: &mut HeaderMap, url: &Uri, prefix: &str) {
+    let authority = url.authority().map_or("", |authority| authority.as_str());
+    let origin = format!("{}://{authority}", url.scheme_str().unwrap_or_default());
+    let at_agent = |path: &str| format!("{prefix}{authority}{path}");
+
+    for (name, value) in headers.iter_mut() {
+        let Ok(text) = value.to_str() else { continue };
+        let rewritten = if name == LOCATION {
+            let path = text.strip_prefix(&origin).unwrap_or(text);
+            (path.starts_with('/') && !path.starts_with("//")).then(|| at_agent(path))
+        } else if name == SET_COOKIE {
+            let parts = text.split(';').enumerate().filter_map(|(at, part)| {
+                let (attribute, value) = part.split_once('=').unwrap_or((part, ""));
+                match attribute.trim().to_ascii_lowercase().as_str() {
+                    "secure" | "domain" if at > 0 => None,
+                    "path" if at > 0 => Some(format!(" Path={}", at_agent(value.trim()))),
+                    _ => Some(part.to_owned()),
+                }
+            });
+            Some(Vec::from_iter(parts).join(";"))
+        } else {
+            None
+        };
+        if let Some(Ok(rewritten)) = rewritten.map(HeaderValue::try_from) {
+            *value = rewritten;
+        }
+    }
 }

@@ -7,12 +7,13 @@
 //!
 //! | request | destination | handling |
 //! | --- | --- | --- |
-//! | `CONNECT`, `http://…` | `inference.local` | served as an inference call |
+//! | `CONNECT`, `http://…` | `inference.local`, or the agent's own address | served as an inference call |
 //! | `CONNECT` | a bound endpoint | the agent terminates TLS with a certificate of the local CA and resolves placeholders; without TLS, as the next row |
 //! | `http://…` | a bound endpoint | placeholders are resolved on loopback; rejected elsewhere, because the secret would be sent without encryption |
 //! | `CONNECT` | an endpoint that the user's login may bind | intercepted, so that a request with the placeholder gets `login-required` |
 //! | `CONNECT` | a vendor's host to which the program may send the dummy key | intercepted, so that such a call takes a route |
 //! | `CONNECT` | a host to which an SDK sends a placeholder that the agent removes or exchanges | intercepted, see `default_credentials` and `key_exchange` |
+//! | `CONNECT` | Bedrock in another region than the provider's | intercepted, so that a call with the placeholder is refused |
 //! | `CONNECT`, `http://…` | the metadata service of Google Cloud or Azure | answered with a placeholder, unless programs may reach the service |
 //! | `CONNECT` | any other | forwarded as a tunnel, or rejected, depending on the settings |
 //! | `http://…` | any other | forwarded if it contains no placeholder, or rejected, depending on the settings |
@@ -61,6 +62,7 @@ use crate::proxy::errors::{
     UNREACHABLE, bad_request, connection_error, host_not_allowed, refuse, refuse_for_caller,
     refuse_grpc, refuse_mcp,
 };
+use crate::proxy::gateway_url::ChosenByAgent;
 use crate::proxy::hints::BlockedBy;
 use crate::proxy::outgoing::{outgoing_head, parse_host};
 use crate::proxy::placeholder::{OriginalRequest, WantedBody};
@@ -118,6 +120,7 @@ fn is_intercepted(state: &AgentState, endpoint: &ProxyTarget) -> bool {
         || metadata::is_imitated(state, endpoint)
         || default_credentials::are_removed_at(state, endpoint)
         || key_exchange::is_expected_at(state, endpoint)
+        || region::is_watched(&state.client.snapshot(), endpoint)
 }
 
 /// Checks a request in an intercepted tunnel to an endpoint to which no credential is bound.
@@ -180,7 +183,7 @@ pub(crate) async fn connect(
         return refuse(&bad_request("CONNECT needs a host and a port"));
     };
 
-    if endpoint.is_inference() {
+    if state.destinations.is_agent(&endpoint) {
         return intercept(server, state, request, endpoint, |_, _| {
             ConnectionKind::Inference
         });
@@ -303,7 +306,7 @@ fn intercept(
 /// program may not be allowed to reach it without one.
 async fn until_unbound(state: Arc<AgentState>, endpoint: ProxyTarget) {
     let mut changes = state.client.subscribe();
-    while endpoint.is_inference() || is_intercepted(&state, &endpoint) {
+    while state.destinations.is_agent(&endpoint) || is_intercepted(&state, &endpoint) {
         if changes.changed().await.is_err() {
             break;
         }
@@ -341,7 +344,7 @@ pub(crate) async fn absolute(
         ));
     };
 
-    if endpoint.is_inference() {
+    if state.destinations.is_agent(&endpoint) {
         return gateway_url::serve_or_route(state, request).await;
     }
     if is_bound(state, &endpoint) {
@@ -540,7 +543,8 @@ async fn exchange(
     if let Some(Ok(messages)) = original.content().mcp {
         exchange.record().set_tool(&messages.tools());
     }
-    if connection.is_none() && !is_bound(state, endpoint) {
+    let is_chosen_by_agent = head.extensions.get::<ChosenByAgent>().is_some();
+    if connection.is_none() && !is_chosen_by_agent && !is_bound(state, endpoint) {
         check_before_login(state, endpoint, &original)?;
         let checked = Box::pin(state.destinations.check_addresses(endpoint)).await;
         checked.map_err(|error| connection_error(state, endpoint, &error))?;
@@ -572,6 +576,9 @@ async fn exchange(
         }
 
         if resolved.tokens.is_empty() {
+            if is_chosen_by_agent {
+                return Err(gateway_url::without_placeholder(endpoint));
+            }
             named_server::check(state, &snapshot, endpoint, &resolved.request)?;
         }
 

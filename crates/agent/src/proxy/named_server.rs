@@ -11,8 +11,8 @@ use http::header::USER_AGENT;
 use http::{Request, StatusCode};
 
 use crate::error_response::ErrorResponse;
+use crate::proxy::confinement;
 use crate::proxy::target::ProxyTarget;
-use crate::proxy::{confinement, gateway_url};
 use crate::state::AgentState;
 
 /// Checks a request without a placeholder from a program that is not confined.
@@ -26,8 +26,6 @@ pub(super) fn check<B>(
     if state.destinations.has_allowed_hosts() || snapshot.has_allowed_hosts() {
         return Ok(());
     }
-
-    gateway_url::check_remote(state, snapshot, endpoint, request)?;
 
     let client = request.headers().get(USER_AGENT);
     let client = client.and_then(|value| value.to_str().ok());

@@ -411,7 +411,7 @@ fn unfit() -> ErrorResponse {
     ErrorResponse::new(StatusCode::INTERNAL_SERVER_ERROR, "credential_unfit", text)
 }
 
-fn unreadable_body(error: &BodyError) -> ErrorResponse {
+pub(super) fn unreadable_body(error: &BodyError) -> ErrorResponse {
     let status = match error {
         BodyError::TooLarge(_) => StatusCode::PAYLOAD_TOO_LARGE,
         BodyError::OverQuota => StatusCode::TOO_MANY_REQUESTS,

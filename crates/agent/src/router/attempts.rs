@@ -68,7 +68,7 @@ impl<'a> Attempts<'a> {
         route: Route<'_>,
         call: &RoutedCall<'_>,
     ) -> Self {
-        let (base_url, fallback) = target::base_urls(route, call.call, call.region.as_deref());
+        let (base_url, fallback) = target::base_urls(route, call.call, &call.place);
         let is_claude = call.call.is_messages();
         let betas = is_claude && ApiForm::at(&base_url) == ApiForm::VertexClaude;
         let betas = betas.then(|| vertex::betas(&call.head.headers));

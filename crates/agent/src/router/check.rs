@@ -30,6 +30,7 @@ use crate::router::routed_call::{CallBody, RoutedCall};
 use crate::router::working_attempts::WorkingAttempts;
 use crate::upstream::body::{BoxError, OutgoingBody};
 use crate::upstream::{Connectors, UpstreamClient, UpstreamFailure};
+use crate::vendor::target::ChosenPlace;
 use crate::vendor::{authorization, bedrock};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -150,7 +151,7 @@ async fn send(
         head: &head,
         named: Some(route.name()),
         model: Some(route.model().to_owned()),
-        region: None,
+        place: ChosenPlace::default(),
     };
     let text = body.to_string();
 

@@ -24,7 +24,7 @@ use crate::router::attempts::{Attempts, Outcome};
 use crate::router::routed_call::{CallBody, RoutedCall, incoming};
 use crate::router::send::send_to_route;
 use crate::router::working_attempts::Attempt;
-use crate::router::{models, region, route};
+use crate::router::{models, place, route};
 use crate::state::AgentState;
 use crate::telemetry::call_record::CallRecord;
 use crate::telemetry::names;
@@ -200,7 +200,7 @@ async fn forward(
     let (mut attempts, timeout) = {
         let snapshot = state.client.snapshot();
         let route = route::choose(&snapshot, route_name, routed.call, routed.model.as_deref())?;
-        routed.region = region::choose(state, &snapshot, route, &routed);
+        routed.place = place::choose(state, &snapshot, route, &routed)?;
         let attempts = Attempts::new(&state.working_attempts, &snapshot, route, &routed);
         (attempts, route.timeout())
     };
@@ -268,11 +268,6 @@ async fn send(
         let snapshot = state.client.snapshot();
         // Look the route up again for each request, so that its URL and its token are both current.
         let route = route::by_name(&snapshot, &attempt.route, call.call)?;
-        if attempt.is_fallback
-            && let Some(chosen) = &call.region
-        {
-            region::warn_of_fallback(state, route, chosen);
-        }
 
         let mut request = call.request(route, attempt, content)?;
         if encoding == ResponseEncoding::Uncompressed {
@@ -288,11 +283,27 @@ async fn send(
         };
         let sending = send_to_route(&mut exchange, route, request, known, content.streamed());
         if let Some(response) = sending.await? {
-            if let Some(hint) = replaced_model(route, call, response.status()) {
+            let status = response.status();
+            if let Some(hint) = chosen_place(call, status).or(replaced_model(route, call, status)) {
                 exchange.record().suspect(hint);
             }
             return Ok(response);
         }
+    }
+}
+
+/// Says where the program's choice has sent a call, if that may be why the API responded with `status`.
+fn chosen_place(call: &RoutedCall<'_>, status: StatusCode) -> Option<String> {
+    match status {
+        StatusCode::NOT_FOUND => Some(format!(
+            "the call went to the region {}, which the program or one of your variables has chosen",
+            call.place.region.as_ref()?
+        )),
+        StatusCode::FORBIDDEN => Some(format!(
+            "the call went to the project {}, which one of your variables has chosen",
+            call.place.project.as_ref()?
+        )),
+        _ => None,
     }
 }
 

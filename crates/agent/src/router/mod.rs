@@ -18,12 +18,13 @@ mod credential;
 mod gateway;
 pub(crate) mod inference;
 mod models;
+mod place;
 #[cfg(test)]
 mod recorded_tests;
-mod region;
 mod repair;
 mod rewrite;
 pub(crate) mod route;
 mod routed_call;
 mod send;
+pub(crate) mod vendor_key;
 pub(crate) mod working_attempts;

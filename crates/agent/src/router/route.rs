@@ -26,7 +26,7 @@ pub(crate) const HEADER: HeaderName = HeaderName::from_static("x-evermint-route"
 const FIRST: &str = "inference.local";
 
 /// The name with which a program leaves the model to the route.
-const ANY_MODEL: &str = "any";
+pub(super) const ANY_MODEL: &str = "any";
 
 /// Splits `/route/NAME/rest` into the name and `/rest`.
 pub(crate) fn prefix(path: &str) -> (Option<&str>, &str) {

@@ -24,7 +24,7 @@ use crate::upstream::request_body::RequestBody;
 use crate::upstream::{UpstreamLimits, body, strip};
 use crate::vendor;
 use crate::vendor::incoming::Incoming;
-use crate::vendor::target::{Place, base_urls};
+use crate::vendor::target::{ChosenPlace, Place, base_urls};
 
 /// Anthropic rejects calls without a version; SDKs always send one.
 const ANTHROPIC_VERSION: (HeaderName, HeaderValue) = (
@@ -40,8 +40,8 @@ pub(crate) struct RoutedCall<'a> {
     pub(crate) named: Option<&'a str>,
     /// The model that it asks for.
     pub(crate) model: Option<String>,
-    /// The region of Vertex AI that the program has chosen, if the route leaves it that choice.
-    pub(crate) region: Option<String>,
+    /// Where the program has chosen to have it served, if the route leaves it that choice.
+    pub(crate) place: ChosenPlace,
 }
 
 /// The body of a call: parsed if the agent has to read or change it, and otherwise streamed.
@@ -153,7 +153,7 @@ impl<'a> RoutedCall<'a> {
             head,
             named,
             model: incoming(head).model(call, in_body),
-            region: None,
+            place: ChosenPlace::default(),
         }
     }
 
@@ -186,8 +186,8 @@ impl<'a> RoutedCall<'a> {
         attempt: &Attempt,
         content: &mut CallBody,
     ) -> Result<Request<Body>, ErrorResponse> {
-        let (first, fallback) = base_urls(route, self.call, self.region.as_deref());
-        let base_url = fallback.filter(|_| attempt.is_fallback).unwrap_or(&first);
+        let (first, fallback) = base_urls(route, self.call, &self.place);
+        let base_url = &fallback.filter(|_| attempt.is_fallback).unwrap_or(first);
         let model = self.model_on(route);
         let place = Place::select(route, base_url, model, self.call, incoming(self.head));
         let target = RouteTarget {

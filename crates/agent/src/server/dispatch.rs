@@ -15,12 +15,14 @@ use hyper::body::Incoming;
 use super::{AgentServer, ConnectionKind};
 use crate::callers::{Served, secret};
 use crate::error_response::{ErrorResponse, REASON, text};
+use crate::metadata::google;
 use crate::model_api::call::{Dialect, RoutableCall};
 use crate::proxy::ca::{OWN_HOSTS, host_of, is_own_host};
 use crate::state::AgentState;
 use crate::upstream::body::Body;
 use crate::upstream::request_body::RequestBody;
 use crate::{local, proxy};
+use evermint_environment::GOOGLE_EXCHANGE_PATH;
 use evermint_environment::files::CERTIFICATES;
 
 /// The host name of Google's metadata server, under which its SDKs may address the agent.
@@ -62,8 +64,10 @@ impl AgentServer {
         let is_front = *kind == ConnectionKind::Proxy;
         let is_for_proxy =
             is_front && (request.method() == Method::CONNECT || is_for_a_proxy(&request));
-        if self.is_stranger {
-            let text = "this agent serves only the users of its command; for others, start it with --require-secret";
+        let is_probe = *kind == ConnectionKind::Local
+            && matches!(request.uri().path(), "/healthz" | "/readyz" | "/metrics");
+        if self.is_stranger && !is_probe {
+            let text = "this agent serves only root, its own user and those of its command; for others, start it with --require-secret";
             return self.turn_away(
                 ErrorResponse::new(StatusCode::FORBIDDEN, "other-user", text),
                 &request,
@@ -85,6 +89,12 @@ impl AgentServer {
             );
         }
         if *kind == ConnectionKind::Local {
+            if request.uri().path() == GOOGLE_EXCHANGE_PATH {
+                let Some(request) = Box::pin(google::from_exchange(request)).await else {
+                    return text(StatusCode::BAD_REQUEST, "expected a token exchange\n");
+                };
+                return Box::pin(self.local.serve(&self.common, &self.served, &request)).await;
+            }
             return Box::pin(self.local.serve(&self.common, &self.served, &request)).await;
         }
         if is_front

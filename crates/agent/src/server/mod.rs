@@ -271,6 +271,9 @@ impl AgentServer {
                 });
                 Box::pin(self.secure(stream, host, ConnectionKind::Proxy)).await;
             }
+            (true, ConnectionKind::Local) => {
+                Box::pin(self.secure(stream, OWN_HOSTS[2].to_owned(), kind)).await;
+            }
             (true, _) | (false, ConnectionKind::ProxyOnNetwork) => {}
             (false, _) => self.requests(stream, kind).await,
         }

@@ -172,7 +172,7 @@ impl CallRecord {
 
     pub(crate) fn set_token(&mut self, provider: &str, token: Token<'_>) {
         if let Some(running) = &mut self.0 {
-            running.recorder.findings.use_token(provider);
+            running.recorder.findings.reach(Reach::Token);
             running.call.provider = cut(provider);
             running.call.generation = token.generation().map_or(0, |generation| generation.0);
         }

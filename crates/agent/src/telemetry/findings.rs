@@ -6,11 +6,11 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU8, Ordering};
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use evermint_client::Call;
-use evermint_environment::{DECISIONS, OwnSecret};
+use evermint_environment::DECISIONS;
 
 /// The most lines at the end of a run.
 pub const FINDINGS_MAX: usize = 3;
@@ -26,8 +26,6 @@ pub(crate) enum Reach {
     Call = 1,
     /// A request had a provider's token.
     Token = 2,
-    /// A request had the token of a provider that Azure's default credentials do not reach.
-    UnofferedToken = 4,
 }
 
 /// The kinds of failures, the most telling first. Only the newest of each kind is shown.
@@ -111,10 +109,6 @@ pub(crate) struct Findings {
     /// The bits of each [`Reach`] so far.
     reached: AtomicU8,
     events: Mutex<Events>,
-    /// A variable with a provider's secret that the isolated program does not get.
-    pub(crate) withheld_secret: OnceLock<OwnSecret>,
-    /// The providers for Azure whose tokens default credentials yield only in an isolated program.
-    unoffered_providers: OnceLock<Vec<String>>,
 }
 
 impl Findings {
@@ -122,20 +116,6 @@ impl Findings {
         if !self.has_reached(reach) {
             self.reached.fetch_or(reach as u8, Ordering::Relaxed);
         }
-    }
-
-    /// Notes that a request had the token of `provider`.
-    pub(crate) fn use_token(&self, provider: &str) {
-        self.reach(Reach::Token);
-
-        let mut unoffered = self.unoffered_providers.get().into_iter().flatten();
-        if unoffered.any(|name| name == provider) {
-            self.reach(Reach::UnofferedToken);
-        }
-    }
-
-    pub(crate) fn set_unoffered_providers(&self, providers: &[String]) {
-        self.unoffered_providers.get_or_init(|| providers.to_vec());
     }
 
     fn has_reached(&self, reach: Reach) -> bool {
@@ -232,17 +212,13 @@ impl Findings {
             return None;
         }
 
-        Some(match self.withheld_secret.get() {
-            Some(secret) => format!(
-                "no call reached the agent, and the program did not get your {}; {}",
-                secret.variable,
-                secret.remedy()
-            ),
-            None if tracing::enabled!(target: DECISIONS, tracing::Level::DEBUG) => {
-                "no call reached the agent".to_owned()
-            }
-            None => "no call reached the agent (-v lists possible causes)".to_owned(),
-        })
+        let is_verbose = tracing::enabled!(target: DECISIONS, tracing::Level::DEBUG);
+        let hint = if is_verbose {
+            ""
+        } else {
+            " (-v lists possible causes)"
+        };
+        Some(format!("no call reached the agent{hint}"))
     }
 
     fn events(&self) -> MutexGuard<'_, Events> {
@@ -250,7 +226,7 @@ impl Findings {
     }
 
     /// The causes of a failure that the agent can neither see nor rule out.
-    pub(crate) fn possible_causes(&self, is_isolated: bool, has_git_token: bool) -> Vec<String> {
+    pub(crate) fn possible_causes(&self, is_isolated: bool) -> Vec<String> {
         let mut kinds = self.newest_failures().into_keys();
         let is_unexplained = kinds.all(|kind| kind == FindingKind::GitChallenge);
 
@@ -276,21 +252,7 @@ impl Findings {
             } else {
                 "the program ignores HTTPS_PROXY, or does not pass its variables on to a child process"
             });
-            if has_git_token {
-                causes.push("git sends the token only to a remote with https://, not with SSH");
-            }
         }
-        let mut causes = Vec::from_iter(causes.into_iter().map(str::to_owned));
-
-        // Azure's SDK fails without asking the agent.
-        if let Some(provider) = self.unoffered_providers.get().and_then(|all| all.first())
-            && !self.has_reached(Reach::UnofferedToken)
-        {
-            causes.push(format!(
-                "no call used provider {provider}; if the program uses DefaultAzureCredential or \
-                 AzureCliCredential, add --isolate, so that they get its token"
-            ));
-        }
-        causes
+        causes.into_iter().map(str::to_owned).collect()
     }
 }

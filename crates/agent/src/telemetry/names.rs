@@ -2,8 +2,6 @@
 
 pub(crate) const ROUTE: &str = "route";
 pub(crate) const PROVIDER: &str = "provider";
-/// The key of a credential.
-pub(crate) const CREDENTIAL: &str = "credential";
 pub(crate) const GENERATION: &str = "generation";
 /// An HTTP status.
 pub(crate) const STATUS: &str = "status";

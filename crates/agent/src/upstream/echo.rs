@@ -1,18 +1,23 @@
 //! Detects responses that *echo* a secret of their request.
 //!
 //! Some APIs repeat the token, for example in an error message, which would reveal it to the
-//! program. The agent reports, blocks or masks such an echo. A secret may be split across two
-//! chunks of a stream, so the detector remembers the end of the previous chunk.
+//! program. The agent replaces such an echo, or blocks it. A secret may be split across two chunks of
+//! a stream, so the detector remembers the end of the previous chunk.
 
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use evermint_client::Snapshot;
 use evermint_core::secret::Secret;
 use evermint_metrics::IntCounter;
-use http::header::{ACCEPT_ENCODING, AUTHORIZATION, SEC_WEBSOCKET_EXTENSIONS};
+use http::header::{
+    ACCEPT_ENCODING, AUTHORIZATION, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE,
+    SEC_WEBSOCKET_EXTENSIONS,
+};
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode};
 use http_body::{Body as HttpBody, Frame, SizeHint};
 use http_body_util::BodyExt;
@@ -20,7 +25,6 @@ use memchr::memmem;
 
 use crate::config::EchoedTokens;
 use crate::error_response::ErrorResponse;
-use crate::telemetry::names;
 use crate::upstream::body;
 use crate::upstream::body::{Body, BoxError};
 use crate::upstream::time_limits::log_cut;
@@ -40,14 +44,18 @@ fn contains(text: &[u8], secret: &Secret) -> bool {
 pub(crate) struct EchoDetector {
     secrets: Vec<SentSecret>,
     host: String,
-    /// Whether an echo is only logged, or also ends the response.
+    /// Whether an echo is replaced, or ends the response.
     treatment: EchoedTokens,
-    /// Whether secrets are overwritten with `*`, instead of being reported or blocked.
+    /// Whether secrets are overwritten with `*`, whatever the treatment.
     masks: bool,
+    /// The source of placeholders, while the length of the text may change.
+    placeholders: Option<Arc<Snapshot>>,
     /// The metric of detected echoes.
     echoed: IntCounter,
     /// The last bytes of the response so far that may be the beginning of a secret.
     beginning: Secret,
+    /// How many of them the program has got.
+    passed: usize,
 }
 
 /// The response contains a secret of its request, and must not reach the program.
@@ -78,8 +86,7 @@ impl EchoDetector {
             secrets.push(encoded);
         }
         if treatment == EchoedTokens::Block && !secrets.is_empty() {
-            let identity = HeaderValue::from_static("identity");
-            request.headers_mut().insert(ACCEPT_ENCODING, identity);
+            refuse_compression(request);
             request.headers_mut().remove(SEC_WEBSOCKET_EXTENSIONS);
         }
         Self {
@@ -87,6 +94,8 @@ impl EchoDetector {
             host: request.uri().host().unwrap_or_default().to_owned(),
             treatment,
             masks: false,
+            placeholders: None,
+            passed: 0,
             echoed: echoed.clone(),
             beginning: Secret::new([]),
         }
@@ -99,6 +108,16 @@ impl EchoDetector {
     /// Overwrites the secrets in the response with `*`, and lets the rest pass.
     pub(crate) fn mask(&mut self) {
         self.masks = true;
+    }
+
+    /// Whether an echo is replaced by its placeholder, wherever the length may change.
+    pub(crate) fn replaces(&self) -> bool {
+        self.treatment == EchoedTokens::Replace && !self.masks && !self.secrets.is_empty()
+    }
+
+    /// Takes placeholders from `snapshot` from now on. With `None`, secrets are overwritten with `*`.
+    pub(crate) fn use_placeholders(&mut self, snapshot: Option<Arc<Snapshot>>) {
+        self.placeholders = snapshot;
     }
 
     pub(crate) fn is_in(&self, text: &[u8]) -> bool {
@@ -150,29 +169,13 @@ impl EchoDetector {
 
     fn check_fields(&mut self, fields: &mut HeaderMap) -> Result<(), EchoedToken> {
         for value in fields.values_mut() {
-            if self.masks && self.is_in(value.as_bytes()) {
-                let masked = HeaderValue::from_maybe_shared(self.masked(value.as_bytes()));
-                *value = masked.expect("a header value may contain `*` anywhere");
+            if self.is_in(value.as_bytes()) {
+                let hidden = self.hide(Bytes::copy_from_slice(value.as_bytes()), 0)?;
+                *value = HeaderValue::from_maybe_shared(hidden)
+                    .expect("a header value may contain `*` and placeholders anywhere");
             }
-            self.find(value.as_bytes())?;
         }
         Ok(())
-    }
-
-    fn masked(&self, text: &[u8]) -> Bytes {
-        let mut masked = text.to_vec();
-        for (_, secret) in &self.secrets {
-            for at in memmem::find_iter(text, secret.expose()) {
-                masked[at..at + secret.len()].fill(b'*');
-            }
-        }
-        masked.into()
-    }
-
-    /// Whether bytes that may begin a secret are withheld from the program until the next chunk
-    /// shows what they are.
-    fn holds_back(&self) -> bool {
-        self.masks || self.treatment == EchoedTokens::Block
     }
 
     /// Checks the headers of the response now, and its body while the program reads it.
@@ -187,6 +190,9 @@ impl EchoDetector {
         B: HttpBody<Data = Bytes, Error = BoxError> + Send + Unpin + 'static,
     {
         self.check_headers(response.headers_mut())?;
+        if response.headers().contains_key(CONTENT_LENGTH) || !is_plain_text(response.headers()) {
+            self.placeholders = None;
+        }
         Ok(response.map(|body| {
             if self.secrets.is_empty() {
                 body.boxed_unsync()
@@ -201,67 +207,101 @@ impl EchoDetector {
         }))
     }
 
-    /// Reports the secrets in `text`, each credential once.
+    /// Replaces the secrets in `text`, of which the program has got the first `passed` bytes.
     ///
     /// # Errors
-    /// [`EchoedToken`] if it has to be blocked.
-    fn find(&mut self, text: &[u8]) -> Result<(), EchoedToken> {
-        let is_in_text = |(_, secret): &SentSecret| contains(text, secret);
-        while let Some(at) = self.secrets.iter().position(is_in_text) {
-            let credential = self.secrets[at].0.clone();
-            self.secrets.retain(|(other, _)| *other != credential);
-            self.echoed.inc();
-            tracing::warn!(
-                { names::CREDENTIAL } = credential,
-                { names::HOST } = self.host,
-                "a response contains the live token of its request"
-            );
-            if self.treatment == EchoedTokens::Block {
-                let host = self.host.clone();
+    /// [`EchoedToken`] if one has to be blocked.
+    pub(crate) fn hide(&self, mut text: Bytes, passed: usize) -> Result<Bytes, EchoedToken> {
+        for (credential, secret) in &self.secrets {
+            if !contains(&text, secret) {
+                continue;
+            }
+            if !self.masks {
+                self.echoed.inc();
+            }
+            if !self.masks && self.treatment == EchoedTokens::Block {
+                let (credential, host) = (credential.clone(), self.host.clone());
                 log_cut(
                     &host,
-                    "it contains the live token; `--echoed-tokens report` lets it pass if the token has no rules",
+                    format_args!("it contains the live token of {credential}"),
                 );
                 return Err(EchoedToken { credential, host });
             }
+
+            let snapshot = self.placeholders.as_ref();
+            let placeholder = snapshot.and_then(|snapshot| snapshot.conceal(secret.expose_str()?));
+            let (mut hidden, mut copied) = (Vec::new(), 0);
+            for at in memmem::find_iter(&text, secret.expose()) {
+                hidden.extend_from_slice(&text[copied..at]);
+                match &placeholder {
+                    Some(placeholder) if at >= passed => hidden.extend(placeholder.bytes()),
+                    _ => hidden.resize(hidden.len() + secret.len(), b'*'),
+                }
+                copied = at + secret.len();
+            }
+            hidden.extend_from_slice(&text[copied..]);
+            text = hidden.into();
         }
-        Ok(())
+        Ok(text)
     }
 
     /// Returns the bytes that can be passed to the program after the API sent `data`.
     ///
     /// # Errors
-    /// As [`Self::find`].
+    /// As [`Self::hide`].
     pub(crate) fn pass(&mut self, data: Bytes) -> Result<Bytes, EchoedToken> {
         let text = if self.beginning.is_empty() {
-            data.clone()
+            data
         } else {
             [self.beginning.expose(), &data].concat().into()
         };
-        let text = if self.masks { self.masked(&text) } else { text };
-        self.find(&text)?;
+        let text = self.hide(text, self.passed)?;
 
         // Remember the end of the text if the next chunk could complete a secret.
         let secrets = self.secrets.iter();
         let partial_matches = secrets.map(|(_, secret)| beginning_at_end(&text, secret.expose()));
-        let safe_length = text.len() - partial_matches.max().unwrap_or(0);
+        let partial = partial_matches.max().unwrap_or(0);
+        let safe_length = text.len() - partial;
         self.beginning = Secret::new(&text[safe_length..]);
-        Ok(if self.holds_back() {
-            text.slice(..safe_length)
+
+        // A message of gRPC or a WebSocket can end with a few such bytes by chance, and the API may
+        // then wait for the program. So they wait only if nothing of a token may get out.
+        let waits = partial >= LENGTH_MIN || self.masks || self.treatment == EchoedTokens::Block;
+        let end = if waits {
+            safe_length.max(self.passed)
         } else {
-            data
-        })
+            text.len()
+        };
+        let start = std::mem::replace(&mut self.passed, end - safe_length);
+        Ok(text.slice(start..end))
     }
 
     /// Returns the bytes that the program did not get yet, after the end of the response.
     pub(crate) fn rest(&mut self) -> Bytes {
         let rest = std::mem::replace(&mut self.beginning, Secret::new([]));
-        if self.holds_back() {
-            Bytes::copy_from_slice(rest.expose())
-        } else {
-            Bytes::new()
-        }
+        Bytes::copy_from_slice(&rest.expose()[std::mem::take(&mut self.passed)..])
     }
+}
+
+/// Asks the API for a response that the agent can read as it is.
+pub(crate) fn refuse_compression(request: &mut Request<Body>) {
+    let identity = HeaderValue::from_static("identity");
+    request.headers_mut().insert(ACCEPT_ENCODING, identity);
+}
+
+/// Whether a body is text, in which a value of another length breaks nothing.
+pub(crate) fn is_text(headers: &HeaderMap) -> bool {
+    let media = headers
+        .get(CONTENT_TYPE)
+        .and_then(|value| value.to_str().ok());
+    let words = ["json", "text/", "xml", "urlencoded"];
+    media.is_some_and(|media| {
+        words.iter().any(|word| media.contains(word)) && !media.contains("grpc")
+    })
+}
+
+fn is_plain_text(headers: &HeaderMap) -> bool {
+    is_text(headers) && !headers.contains_key(CONTENT_ENCODING)
 }
 
 /// The `Basic` credentials of a request in base64, if they contain one of the secrets.
@@ -295,11 +335,7 @@ struct WatchedBody<B> {
 impl<B> WatchedBody<B> {
     /// Number of bytes that were read and not passed on.
     fn held(&self) -> usize {
-        if self.detector.holds_back() {
-            self.detector.beginning.len()
-        } else {
-            0
-        }
+        self.detector.beginning.len() - self.detector.passed
     }
 }
 
@@ -345,6 +381,9 @@ impl<B: HttpBody<Data = Bytes, Error = BoxError> + Unpin> HttpBody for WatchedBo
     }
 
     fn size_hint(&self) -> SizeHint {
+        if self.detector.placeholders.is_some() && !self.is_end_stream() {
+            return SizeHint::new();
+        }
         body::longer(&self.body.size_hint(), self.held())
     }
 }
@@ -361,6 +400,8 @@ mod tests {
             host: "api.example".to_owned(),
             treatment,
             masks: false,
+            placeholders: None,
+            passed: 0,
             echoed: crate::Metrics::default().echoed,
             beginning: Secret::new([]),
         }
@@ -386,9 +427,11 @@ mod tests {
         let text = format!("data: ab-ab-ab-{}, and more", &TOKEN[3..]);
         assert!(text.contains(TOKEN));
         for length in 1..=text.len() {
-            let mut reporting = detector(EchoedTokens::Report);
-            assert_eq!(send(&mut reporting, &text, length), (text.clone(), false));
-            assert_eq!(reporting.echoed.get(), 1, "{length}");
+            let mut replacing = detector(EchoedTokens::Replace);
+            let (got, ended) = send(&mut replacing, &text, length);
+            assert!(!ended && got.len() == text.len(), "{length}: {got}");
+            assert!(got.ends_with("*********, and more"), "{length}: {got}");
+            assert_eq!(replacing.echoed.get(), 1, "{length}");
 
             let mut blocking = detector(EchoedTokens::Block);
             let (got, ended) = send(&mut blocking, &text, length);

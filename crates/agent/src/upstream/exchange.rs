@@ -25,7 +25,7 @@ use crate::telemetry::call_record::{CallRecord, Delivery};
 use crate::telemetry::call_span::CallSpan;
 use crate::telemetry::usage::uses_tokens;
 use crate::upstream::body::{Body, Recording};
-use crate::upstream::echo::{EchoDetector, SentSecret};
+use crate::upstream::echo::{self, EchoDetector, SentSecret};
 use crate::upstream::lease::{self, Lease};
 use crate::upstream::refusal::{Refusal, RefusalSigns};
 use crate::upstream::rejected_token::RejectedToken;
@@ -198,8 +198,8 @@ impl<'a> Exchange<'a> {
         self.describe(&attempt);
         self.check_rules(&attempt, upgrade.is_some())?;
         let mut request = self.framed(attempt.request, attempt.protocol, upgrade.as_ref());
-        // A token with access rules must not be echoed to the program, which could then make any
-        // request without the agent.
+        // A token with access rules must not reach the program even in a large compressed response,
+        // because it could then make any request without the agent.
         let treatment = if tokens
             .iter()
             .filter_map(|t| t.access())
@@ -229,6 +229,11 @@ impl<'a> Exchange<'a> {
             echoes.mask();
         }
 
+        let hides_lfs_logins = !tokens.is_empty() && read_code::is_lfs_batch(request.uri().path());
+        if hides_lfs_logins {
+            echo::refuse_compression(&mut request);
+        }
+
         let uri = request.uri().clone();
         if let Some((_, span)) = &mut self.running {
             span.add_to(request.headers_mut());
@@ -245,9 +250,6 @@ impl<'a> Exchange<'a> {
         let is_young = tokens
             .iter()
             .any(|t| matches!(t, SentToken::Placeholder(c, _) if c.is_too_young()));
-        let hides_lfs_logins = treatment == EchoedTokens::Block
-            && !tokens.is_empty()
-            && read_code::is_lfs_batch(uri.path());
         let answer = {
             let calling = std::pin::pin!(async {
                 self.record.set_delivery(Delivery::Unanswered);
@@ -316,6 +318,10 @@ impl<'a> Exchange<'a> {
         }
         if hides_lfs_logins && answer.status().is_success() {
             Box::pin(lfs::hide_logins(&mut answer, echoes.host())).await?;
+        }
+        if echoes.replaces() && answer.status() != StatusCode::SWITCHING_PROTOCOLS {
+            echoes.use_placeholders(Some(state.client.snapshot()));
+            replace_in_small_text(&mut answer, &echoes).await;
         }
         state.metrics.answered.inc();
         self.respond(answer, tokens, upgrade, echoes, lease)
@@ -635,7 +641,34 @@ pub(crate) fn is_grpc(headers: &HeaderMap) -> bool {
 /// The decompressed body of a small response, which stays readable.
 async fn text(answer: &mut Response<ResponseBody>) -> Option<Vec<u8>> {
     let body = answer.body_mut().inspect().await?;
+    if !answer.headers().contains_key(CONTENT_ENCODING) {
+        return Some(body);
+    }
     refusal::decoded(answer.headers(), &body)
+}
+
+/// Puts placeholders into a small body that is compressed or has a fixed length. Neither allows that
+/// while it is streamed.
+async fn replace_in_small_text(answer: &mut Response<ResponseBody>, echoes: &EchoDetector) {
+    let headers = answer.headers();
+    let is_compressed = headers.contains_key(CONTENT_ENCODING);
+    let is_stream = headers
+        .get(CONTENT_TYPE)
+        .is_some_and(|media| media.as_bytes().starts_with(b"text/event-stream"));
+    let is_wanted =
+        is_compressed || (headers.contains_key(CONTENT_LENGTH) && echo::is_text(headers));
+    if is_wanted
+        && !is_stream
+        && let Some(text) = text(answer).await
+        && echoes.is_in(&text)
+        && let Ok(text) = echoes.hide(text.into(), 0)
+    {
+        answer.headers_mut().remove(CONTENT_ENCODING);
+        answer
+            .headers_mut()
+            .insert(CONTENT_LENGTH, text.len().into());
+        answer.body_mut().replace(text.into());
+    }
 }
 
 /// Overwrites the tokens in a refusal, after decompressing it if necessary. Many APIs quote the

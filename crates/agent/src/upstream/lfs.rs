@@ -1,7 +1,6 @@
 //! Removes the credentials that a Git LFS server puts into its responses.
 //!
-//! The agent enforces access rules on the requests to which it adds a token. A program that
-//! received a credential of its own could bypass them.
+//! They can contain the live token, or give the program a way around the token's rules.
 
 use std::time::Duration;
 

@@ -25,8 +25,9 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 const DRAIN_PAUSE_MAX: Duration = Duration::from_millis(300);
 
 pub(crate) struct RequestBody {
-    /// `None` only while it is dropped.
+    /// `None` if it has been read into `whole`, and while it is dropped.
     source: Option<Incoming>,
+    whole: Bytes,
     /// Passes `source` to `Unread` on drop.
     rest: Option<oneshot::Sender<Incoming>>,
     /// The request's part of its sandbox's quota.
@@ -45,11 +46,22 @@ impl RequestBody {
         (
             request.map(|source| Self {
                 source: Some(source),
+                whole: Bytes::new(),
                 rest,
                 slot: None,
             }),
             Unread(unread),
         )
+    }
+
+    /// A body that has been read already.
+    pub(crate) fn from_bytes(whole: Bytes) -> Self {
+        Self {
+            source: None,
+            whole,
+            rest: None,
+            slot: None,
+        }
     }
 
     /// Counts bytes that stay in memory. `None` if the sandbox has no room for them.
@@ -90,19 +102,22 @@ impl Body for RequestBody {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
+        if !self.whole.is_empty() {
+            return Poll::Ready(Some(Ok(Frame::data(std::mem::take(&mut self.whole)))));
+        }
         self.source
             .as_mut()
             .map_or(Poll::Ready(None), |source| Pin::new(source).poll_frame(cx))
     }
 
     fn is_end_stream(&self) -> bool {
-        self.source.as_ref().is_none_or(Incoming::is_end_stream)
+        self.whole.is_empty() && self.source.as_ref().is_none_or(Incoming::is_end_stream)
     }
 
     fn size_hint(&self) -> SizeHint {
         self.source
             .as_ref()
             .map(Incoming::size_hint)
-            .unwrap_or_default()
+            .unwrap_or_else(|| SizeHint::with_exact(self.whole.len() as u64))
     }
 }

@@ -124,7 +124,7 @@ impl ResponseBody {
         };
         timeout(time, reading).await.ok()?;
         let is_whole = self.ended && self.ahead.iter().all(Result::is_ok);
-        is_whole.then(|| self.data_ahead().flatten().copied().collect())
+        is_whole.then(|| Vec::from_iter(self.data_ahead().map(|data| &data[..])).concat())
     }
 
     /// Replaces a body that [`Self::inspect`] has returned.

@@ -257,8 +257,8 @@ async fn a_request_whose_token_is_refused_is_repeated_with_the_next_token() {
 
 /// An API that shows its callers their requests gives them the live token.
 #[tokio::test]
-async fn a_response_with_the_live_token_is_reported_and_can_be_blocked() {
-    for treatment in [EchoedTokens::Report, EchoedTokens::Block] {
+async fn a_response_with_the_live_token_is_changed_or_blocked() {
+    for treatment in [EchoedTokens::Replace, EchoedTokens::Block] {
         let world = start_with(treatment).await;
         let ports = [world.front.port(), world.api.address().port()];
         let live = token("API_TOKEN", "live-secret", 2, None);
@@ -290,8 +290,12 @@ async fn a_response_with_the_live_token_is_reported_and_can_be_blocked() {
             let text = within("the end", answer.text()).await;
             let encoding = world.api.last().headers["accept-encoding"].clone();
             match treatment {
-                EchoedTokens::Report => {
-                    assert!(text.unwrap().ends_with("\n\n"));
+                EchoedTokens::Replace => {
+                    let text = text.unwrap();
+                    assert!(
+                        text.ends_with("\n\n") && !text.contains("live-secret"),
+                        "{text}"
+                    );
                     assert_eq!(encoding, "gzip");
                 }
                 EchoedTokens::Block => {
@@ -305,6 +309,7 @@ async fn a_response_with_the_live_token_is_reported_and_can_be_blocked() {
             let is_blocked = treatment == EchoedTokens::Block;
             assert_eq!(answer.status(), if is_blocked { 502 } else { 200 });
             assert_eq!(answer.headers().contains_key("x-echo"), !is_blocked);
+            assert!(!format!("{:?}", answer.headers()).contains("live-secret"));
         }
         let harmless = bearer(&tls, "").send().await.unwrap();
         assert!(harmless.text().await.unwrap().contains("hello"));

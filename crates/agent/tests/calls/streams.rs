@@ -37,7 +37,7 @@ fn call(running: &Running, special: &'static str) -> reqwest::RequestBuilder {
 
 #[tokio::test]
 async fn events_pass_untouched_and_at_once() {
-    for echoed_tokens in [EchoedTokens::Report, EchoedTokens::Block] {
+    for echoed_tokens in [EchoedTokens::Replace, EchoedTokens::Block] {
         let config = Config {
             echoed_tokens,
             ..Config::default()

@@ -75,7 +75,7 @@ pub(super) struct AgentArgs {
     #[arg(long, value_delimiter = ',', value_name = "HOST[:PORT]")]
     allow_host: Vec<String>,
     /// What to do with a response that echoes the request's live token.
-    #[arg(long, value_enum, default_value = "report", value_name = "WHAT")]
+    #[arg(long, value_enum, default_value = "replace", value_name = "WHAT")]
     echoed_tokens: EchoedTokensArg,
     /// Allow programs to reach this host through the proxy, even if it is on this machine,
     /// link-local or a metadata service, or has a private address at a shared agent. A network such
@@ -137,9 +137,9 @@ enum UnboundArg {
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum EchoedTokensArg {
-    /// Log a warning and pass them on.
-    Report,
-    /// Log a warning and cut the response off before the token.
+    /// Put the placeholder in the token's place.
+    Replace,
+    /// Ask APIs not to compress their responses, and cut a response off before the token.
     Block,
 }
 
@@ -235,7 +235,7 @@ impl AgentArgs {
                 UnboundArg::Refuse => Unbound::Refuse,
             },
             echoed_tokens: match self.echoed_tokens {
-                EchoedTokensArg::Report => EchoedTokens::Report,
+                EchoedTokensArg::Replace => EchoedTokens::Replace,
                 EchoedTokensArg::Block => EchoedTokens::Block,
             },
             metadata: self.metadata.clone(),

@@ -285,9 +285,9 @@ impl AgentRunArgs {
         for finding in agent.findings() {
             lines.push(match finding.attached_provider {
                 Some(provider) if !self.task.is_requested() => format!(
-                    "{} in {}, and repeat its other options",
+                    "{} in {}, and repeat its other rules",
                     finding.text,
-                    hint!("sandbox attach {} {}", sandbox, provider)
+                    hint!("sandbox attach {} {} --replace-rules", sandbox, provider)
                 ),
                 _ if self.task.is_requested() => for_temporary_sandbox(finding.text, sandbox),
                 _ => finding.text,

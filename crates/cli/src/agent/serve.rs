@@ -9,7 +9,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Result;
-use evermint_agent::{Config, SharedAgent};
+use evermint_agent::{Callers, Config, SharedAgent};
 use evermint_client::{AgentLogin, SharedClients, TokenFile};
 use evermint_core::hosts::HostPattern;
 use evermint_process::duration::Time;
@@ -36,7 +36,8 @@ Examples:
   evermint agent serve --sandbox agent-1 --sandbox-token-file token --keep-sandbox-token
   evermint agent serve --all-sandboxes --listen 0.0.0.0:7480 --client-id ID --client-secret-file FILE
 
-SIGTERM or SIGINT stops it when the running calls have finished; a second signal stops it immediately.";
+SIGTERM or SIGINT stops it when the running calls have finished; a second signal stops it immediately.
+SIGHUP is ignored.";
 
 /// A shared agent would otherwise log each change and each failover once for each sandbox.
 const SHARED_LOG_FILTER: &str = "info,evermint_client=error";
@@ -77,8 +78,8 @@ pub struct AgentServeArgs {
     /// shared agent.
     #[arg(long, default_value = "127.0.0.1:7481", value_name = "IP:PORT")]
     local_listen: SocketAddr,
-    /// Accept calls from other machines, with TLS only. Any program that reaches the address can
-    /// use the sandbox's tokens.
+    /// Serve any program that reaches the address, and not only those of your user and of root.
+    /// Calls from other machines need TLS.
     #[arg(long)]
     insecure_network: bool,
     /// How long running calls may continue after the agent is told to stop.
@@ -107,11 +108,16 @@ impl AgentServeArgs {
             filter.unwrap_or(own_sandbox.map_or(SHARED_LOG_FILTER, |_| "info")),
         )?;
 
-        let mut stop = Stop::new()?;
+        let mut stop = Stop::for_service()?;
         let config_with_addresses = Config {
             listen: self.listen,
             local_listen: self.local_listen,
             network: self.insecure_network,
+            callers: if self.insecure_network {
+                Callers::Anyone
+            } else {
+                Callers::OwnUser
+            },
             ca_file: self.ca_file.clone(),
             peers: self.peers.clone(),
             ..Config::default()

@@ -11,8 +11,8 @@ use evermint_process::exit::advised;
 use evermint_proto::v1;
 
 use crate::common::context::ClientContext;
-use crate::common::hints::{self, hint};
-use crate::sandbox::terms::AttachmentArgs;
+use crate::common::hints::hint;
+use crate::sandbox::terms::{AttachmentArgs, merged};
 
 /// How long the gateway waits for the first mint of a narrowed token.
 const MINT_WAIT: Duration = Duration::from_secs(25);
@@ -21,7 +21,10 @@ pub(crate) const EXAMPLES: &str = r#"Examples:
   evermint sandbox attach task-17 my-github --narrow repositories=api --narrow 'permissions={"contents":"write"}'
   evermint sandbox attach task-17 my-aws --narrow policy=@read-one-bucket.json
   evermint sandbox attach task-17 my-crm --access read-only --allow 'POST /v1/search' --deny '* /v1/admin/**'
-  evermint sandbox attach task-17 other-github --variable GITHUB_TOKEN=OTHER_GITHUB_TOKEN"#;
+  evermint sandbox attach task-17 other-github --variable GITHUB_TOKEN=OTHER_GITHUB_TOKEN
+
+If the provider is attached already, an option replaces only what the same option has set. --access also
+replaces --allow."#;
 
 #[derive(Args, Debug)]
 pub struct AttachArgs {
@@ -32,6 +35,9 @@ pub struct AttachArgs {
     /// Make the change only if the sandbox is still at this version.
     #[arg(long, value_name = "VERSION")]
     if_version: Option<u64>,
+    /// Remove the rules that this command does not repeat. --access full does so too.
+    #[arg(long)]
+    replace_rules: bool,
     #[command(flatten)]
     terms: AttachmentArgs,
 }
@@ -51,8 +57,27 @@ pub(crate) async fn attach(args: AttachArgs, client: &ClientContext) -> Result<(
         provider: provider.clone(),
         ..v1::Attachment::default()
     };
-    if terms != without_terms {
-        let answer = set(client, &sandbox, terms, args.if_version).await?;
+    if terms != without_terms || args.replace_rules {
+        let request = v1::GetSandboxRequest {
+            workspace: client.workspace.clone(),
+            name: sandbox.clone(),
+            consistent: true,
+        };
+        let current = client.gateways.read(request).await?.sandbox;
+        let v1::Sandbox {
+            attachments,
+            version,
+            ..
+        } = current.unwrap_or_default();
+
+        let (terms, version) = match attachments.into_iter().find(|a| a.provider == provider) {
+            Some(stored) => (
+                merged(stored, terms, args.replace_rules)?,
+                args.if_version.or(Some(version)),
+            ),
+            None => (terms, args.if_version),
+        };
+        let answer = set(client, &sandbox, terms, version).await?;
         return client.out.report(&done(answer.changed), &answer);
     }
 
@@ -83,7 +108,6 @@ pub(crate) async fn set(
         wait_ms: evermint_core::time::millis(MINT_WAIT),
     };
     let answer = client.gateways.write(request).await?;
-    hints::warn(&answer.warnings);
 
     // Only a narrowed attachment has a token of its own, whose first mint may be unfinished or may
     // have failed.

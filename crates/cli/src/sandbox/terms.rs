@@ -42,7 +42,7 @@ pub(crate) struct AttachmentArgs {
     #[arg(long, value_name = "'METHOD PATH'")]
     deny: Vec<Scoped<Rule>>,
     /// Allow only these tools of an MCP server (repeatable). A * matches any text without a dot, and
-    /// ** any text.
+    /// ** any text. With rules for tools, other requests need --access or --allow.
     #[arg(long, value_name = "TOOL")]
     allow_tool: Vec<Scoped<ToolPattern>>,
     /// Refuse these tools of an MCP server, even if --allow-tool allows them (repeatable). A *
@@ -196,6 +196,58 @@ impl AttachmentArgs {
     }
 }
 
+/// The terms after a command that gives `new` ones for an attached provider. No restriction ends that
+/// the command does not mention.
+pub(crate) fn merged(
+    stored: v1::Attachment,
+    mut new: v1::Attachment,
+    replaces_rules: bool,
+) -> Result<v1::Attachment> {
+    new.narrow = stored.narrow.into_iter().chain(new.narrow).collect();
+    new.variables = stored.variables.into_iter().chain(new.variables).collect();
+    if replaces_rules || new.access == AccessLevel::Full.as_str() {
+        return Ok(new);
+    }
+
+    let is_for_tool = |rule: &String| matches!(rule.parse(), Ok(Rule::Tool(_)));
+    let allowed = Vec::from_iter(new.rules.iter().filter(|rule| !is_for_tool(rule)));
+    let has_level = !new.access.is_empty();
+    match stored.access.parse::<AccessLevel>() {
+        Ok(AccessLevel::Full) if !allowed.is_empty() => {}
+        Ok(level) if !has_level => {
+            // Such a rule may be meant to add to the level, or to take its place.
+            let is_ambiguous = |rule: &&String| {
+                let method = rule.split(' ').next().unwrap_or_default();
+                level == AccessLevel::ReadWrite || method == "*" || level.allows(method)
+            };
+            if allowed.iter().any(is_ambiguous) {
+                return Err(usage(format!(
+                    "provider {} is attached with --access {access}, and --allow would only add to \
+                     that; give --access {access} too, or --replace-rules to allow nothing else",
+                    new.provider,
+                    access = stored.access
+                )));
+            }
+            new.access = stored.access;
+        }
+        _ => {}
+    }
+
+    let keep = |rules: &mut Vec<String>, stored: Vec<String>| {
+        let given = Vec::from_iter(rules.iter().map(is_for_tool));
+        rules.extend(
+            stored
+                .into_iter()
+                .filter(|rule| !given.contains(&is_for_tool(rule))),
+        );
+    };
+    let mut stored_rules = stored.rules;
+    stored_rules.retain(|rule| !has_level || is_for_tool(rule));
+    keep(&mut new.rules, stored_rules);
+    keep(&mut new.deny_rules, stored.deny_rules);
+    Ok(new)
+}
+
 fn values_for<T: Clone>(given: &[Scoped<T>], provider: Option<&str>) -> Vec<T> {
     given
         .iter()
@@ -234,6 +286,69 @@ mod tests {
         assert_eq!(all[1].narrow["scope"], "repo:read");
         assert_eq!(all[0].deny_rules, ["POST /a:b"]);
         assert_eq!(all[1].deny_rules, ["POST /a:b", "GET /c"]);
+    }
+
+    #[test]
+    fn a_further_command_keeps_what_it_does_not_mention() {
+        let of = |line: &str| terms(&Vec::from_iter(line.split(','))).unwrap().remove(0);
+        for (first, second, expected) in [
+            (
+                "--access=read-only",
+                "--deny=* /a",
+                Some("--access=read-only,--deny=* /a"),
+            ),
+            (
+                "--deny=* /a",
+                "--deny-tool=rm",
+                Some("--deny=* /a,--deny-tool=rm"),
+            ),
+            (
+                "--deny=* /a,--deny-tool=rm",
+                "--deny=* /b",
+                Some("--deny=* /b,--deny-tool=rm"),
+            ),
+            (
+                "--allow-tool=get",
+                "--allow=* /mcp",
+                Some("--allow-tool=get,--allow=* /mcp"),
+            ),
+            (
+                "--narrow=a=1,--narrow=b=1",
+                "--narrow=b=2",
+                Some("--narrow=a=1,--narrow=b=2"),
+            ),
+            (
+                "--allow=GET /a",
+                "--variable=A=B",
+                Some("--allow=GET /a,--variable=A=B"),
+            ),
+            (
+                "--allow=PUT /a,--deny=* /b",
+                "--access=read-only",
+                Some("--access=read-only,--deny=* /b"),
+            ),
+            (
+                "--access=read-only",
+                "--allow=POST /a",
+                Some("--access=read-only,--allow=POST /a"),
+            ),
+            ("--access=full", "--allow=GET /a", Some("--allow=GET /a")),
+            (
+                "--deny=* /a,--narrow=a=1",
+                "--access=full",
+                Some("--access=full,--narrow=a=1"),
+            ),
+            ("--access=read-only", "--allow=GET /a", None),
+            ("--access=read-write", "--allow=DELETE /a", None),
+        ] {
+            let sorted = |mut terms: v1::Attachment| {
+                terms.rules.sort();
+                terms.deny_rules.sort();
+                terms
+            };
+            let got = merged(of(first), of(second), false).ok().map(sorted);
+            assert_eq!(got, expected.map(of).map(sorted), "{first}, then {second}");
+        }
     }
 
     #[test]

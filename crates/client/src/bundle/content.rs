@@ -74,6 +74,8 @@ pub(crate) struct CredentialContent {
     pub(crate) variables: Vec<Variable>,
     pub(crate) endpoints: Vec<Binding>,
     pub(crate) withheld_endpoints: Vec<Binding>,
+    /// `endpoints` and the provider's gateway on loopback, if it has one.
+    pub(crate) with_local_gateway: Option<Vec<Binding>>,
     pub(crate) access: Option<v1::AccessPolicy>,
     pub(crate) slot: TokenSlot,
 }
@@ -120,7 +122,8 @@ impl BundleContent {
                     key: &variable.key,
                     identity: &variable.identity,
                     handle: variable.handle.as_deref(),
-                    bindings: &credential.endpoints,
+                    bindings: (credential.with_local_gateway.as_ref())
+                        .unwrap_or(&credential.endpoints),
                     auth: &variable.auth,
                     value,
                     expires_at: token.and_then(|t| t.expires_at),
@@ -229,8 +232,11 @@ impl From<v1::BundleCredential> for CredentialContent {
             .endpoints
             .into_iter()
             .chain(credential.further_endpoints);
+        let endpoints = Vec::from_iter(endpoints.filter_map(endpoint));
+        let local_gateway = credential.local_gateway.and_then(endpoint);
         let withheld = credential.withheld_endpoints.into_iter();
         Self {
+            with_local_gateway: local_gateway.map(|local| [&endpoints[..], &[local]].concat()),
             provider: credential.provider,
             provider_id: Some(credential.provider_id).filter(|id| !id.is_empty()),
             key: credential.key,
@@ -241,7 +247,7 @@ impl From<v1::BundleCredential> for CredentialContent {
             secret_variables: credential.secret_variables,
             known_at: credential.known_at_ms.map(UnixMs),
             variables: credential.variables.into_iter().map(variable).collect(),
-            endpoints: endpoints.filter_map(endpoint).collect(),
+            endpoints,
             withheld_endpoints: withheld.filter_map(endpoint).collect(),
             access: credential.access,
             slot: slot(credential.token, credential.unavailable),

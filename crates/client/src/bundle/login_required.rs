@@ -16,7 +16,8 @@ pub struct LoginRequired {
     pub connector: String,
     /// The app's id of the user.
     pub user: String,
-    /// `missing` if the user has not connected, `ended` if the issuer refuses the grant.
+    /// `missing` if the user has not connected, `ended` if the issuer refuses the grant,
+    /// `other-account` if the user has connected another account than the sandbox has used.
     pub grant: String,
     /// The app's page where the user connects, if the connector names one.
     pub connect_url: Option<String>,
@@ -57,6 +58,14 @@ impl fmt::Display for LoginRequired {
         }
 
         match self.grant.as_str() {
+            "other-account" => {
+                return write!(
+                    f,
+                    "user {user:?} has connected another account to {connector}; start a new \
+                     sandbox, or let this one use that account with {}",
+                    suggest!("sandbox attach SANDBOX {}", connector)
+                );
+            }
             "missing" => write!(f, "user {user:?} has not connected {connector}")?,
             _ => write!(
                 f,

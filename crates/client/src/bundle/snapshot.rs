@@ -19,13 +19,14 @@ use evermint_clock::SystemClock;
 use evermint_core::environment::Variable;
 use evermint_core::hosts::HostPattern;
 use evermint_core::id::{Generation, Position};
+use evermint_core::network::is_loopback;
 use evermint_core::port::Clock;
 use evermint_core::profile::Auth;
 use evermint_core::profile::binding::Binding;
 use evermint_core::profile::refusal::RefusalRule;
 use evermint_core::secret::Secret;
 use evermint_core::time::UnixMs;
-use evermint_proto::v1::{AccessPolicy, CredentialHeader, PlainVariable, Problem};
+use evermint_proto::v1::{AccessPolicy, CredentialHeader, PlainVariable, Problem, ProviderSetting};
 
 use crate::bundle::cache::CachedBundle;
 use crate::bundle::content::{
@@ -33,7 +34,7 @@ use crate::bundle::content::{
 };
 use crate::bundle::login_required::LoginRequired;
 use crate::bundle::server_clock::ServerClock;
-use crate::placeholder::{Placeholders, ResolveError, Resolver, fits, host_matches};
+use crate::placeholder::{Placeholders, ResolveError, Resolver, conceal, fits, host_matches};
 
 /// The cause in [`Snapshot::ended`] at the end of a sandbox's lifetime.
 pub(crate) const SANDBOX_EXPIRED: &str = "it has expired, because its time to live is over; start \
@@ -280,11 +281,33 @@ impl Snapshot {
         self.content().map_or(&[], |c| &c.bundle.plain)
     }
 
-    /// Whether a [plain variable](Self::plain) has its profile's default, because the provider lacks
-    /// that setting. Always false with replicas before release 0.1.8.
+    /// Whether a [plain variable](Self::plain) has a value that nobody has given for its provider,
+    /// so that a program's own takes precedence.
     pub fn is_default_variable(&self, key: &str) -> bool {
         self.content()
             .is_some_and(|c| c.bundle.default_variables.iter().any(|name| name == key))
+    }
+
+    /// The settings of the attached providers' types, with or without a value.
+    pub fn settings(&self) -> &[ProviderSetting] {
+        self.content().map_or(&[], |c| &c.bundle.settings)
+    }
+
+    /// Like [`Credential::rival_variables`], for the attached providers that have no credential.
+    pub fn rival_variables(&self) -> &[String] {
+        self.content().map_or(&[], |c| &c.bundle.rival_variables)
+    }
+
+    /// `text` with each live secret replaced by its [lasting placeholder](Self::lasting_environment).
+    /// `None` if it has none.
+    pub fn conceal(&self, text: &str) -> Option<String> {
+        let mut concealed: Option<String> = None;
+        for (key, secret) in self.environment() {
+            let placeholder = || self.lasting_environment().remove(key).unwrap_or_default();
+            let text = concealed.as_deref().unwrap_or(text);
+            concealed = conceal(text, secret, placeholder).or(concealed);
+        }
+        concealed
     }
 
     /// Identifies the environment, including plain variables; 0 without a bundle.
@@ -326,6 +349,10 @@ impl Snapshot {
     /// Whether any secret is bound to this host and port, with any path. If not, a proxy need not
     /// inspect the traffic.
     pub fn binds(&self, host: &str, port: u16) -> bool {
+        // A local gateway does not count, because that would open its port to any request.
+        if is_loopback(host) {
+            return self.credentials().any(|c| c.endpoint(host, port).is_some());
+        }
         self.placeholders.binds(host, port)
     }
 
@@ -587,7 +614,7 @@ impl<'a> Credential<'a> {
     }
 
     /// Further variables from which the service's tools read its secrets. A child process may depend
-    /// on them, so warn of them instead of unsetting them.
+    /// on them, so give them the placeholder instead of unsetting them.
     pub fn secret_variables(self) -> &'a [String] {
         &self.content.secret_variables
     }
@@ -619,6 +646,14 @@ impl<'a> Credential<'a> {
     pub fn is_withheld_from(self, host: &str, port: u16) -> bool {
         let mut withheld = self.content.withheld_endpoints.iter();
         withheld.any(|endpoint| fits(endpoint, host, port))
+    }
+
+    /// Whether this is the provider's model gateway on loopback. Placeholders resolve there, although
+    /// it is none of the [`endpoints`](Self::endpoints).
+    pub fn has_local_gateway(self, host: &str, port: u16) -> bool {
+        let all = self.content.with_local_gateway.as_ref();
+        all.and_then(|all| all.last())
+            .is_some_and(|gateway| fits(gateway, host, port))
     }
 
     /// The endpoint with this host and port, to which the values may be sent at some path.

@@ -20,6 +20,7 @@
 //! A static value changes only when an operator replaces it, while the cluster keeps renewing a
 //! minted one.
 
+mod conceal;
 mod deprecated;
 mod pattern;
 mod resolver;
@@ -28,10 +29,12 @@ mod shape;
 mod store;
 mod syntax;
 
+pub(crate) use conceal::conceal;
 pub(crate) use pattern::fits;
 pub use pattern::host_matches;
 pub use resolver::{ResolveError, Resolver};
 pub use rewrite::BodyFormat;
+pub use shape::with_tenant;
 pub use store::{Placeholders, RETAINED_MAX, SecretVariable};
 pub use syntax::{ALIAS, PREFIX, as_default, default_variable};
 

@@ -42,6 +42,18 @@ pub(super) fn lead(key: &str, value: &[u8], rest: &str) -> Option<String> {
     prefix.map(str::to_owned)
 }
 
+/// Adds the claim `tid` of Microsoft Entra to the placeholder of a JWT. `None` for another
+/// placeholder, and for a text that is no tenant's id.
+pub fn with_tenant(placeholder: &str, tenant: &str) -> Option<String> {
+    let rest = placeholder.strip_prefix(JWT)?;
+    let (header, _) = JWT.split_once('.')?;
+    let claims = format!(r#"{{"sub":"placeholder","iat":0,"exp":4102444800,"tid":"{tenant}"}}"#);
+    let is_id = tenant
+        .bytes()
+        .all(|b| b.is_ascii_alphanumeric() || b == b'-');
+    is_id.then(|| format!("{header}.{}.{rest}", URL_SAFE_NO_PAD.encode(claims)))
+}
+
 /// The length of the [`lead`] with which `text` ends.
 pub(super) fn lead_at_end(text: &[u8]) -> Option<usize> {
     let padding = text
@@ -50,8 +62,13 @@ pub(super) fn lead_at_end(text: &[u8]) -> Option<usize> {
         .take(3)
         .take_while(|b| **b == b'x')
         .count();
-    if text[..text.len() - padding].ends_with(JWT.as_bytes()) {
-        return Some(JWT.len() + padding);
+    let (header, _) = JWT.split_once('.')?;
+    let mut parts = text[..text.len() - padding].rsplitn(3, |byte| *byte == b'.');
+    if let (Some(b""), Some(payload), Some(before)) = (parts.next(), parts.next(), parts.next())
+        && before.ends_with(header.as_bytes())
+        && URL_SAFE_NO_PAD.decode(payload).is_ok()
+    {
+        return Some(header.len() + payload.len() + "..".len() + padding);
     }
     let mut prefixes = PREFIXES.into_iter().chain([DEFAULT]);
     let prefix = prefixes.find(|prefix| text.ends_with(prefix.as_bytes()));

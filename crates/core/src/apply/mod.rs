@@ -433,6 +433,7 @@ impl Tx<'_> {
         self.store_webhook_events(previous.as_deref(), Some(&credential));
         self.propagate_to_family(previous.as_deref(), &credential);
         self.track_replaced(previous.as_deref(), Some(&credential));
+        self.keep_account(previous.as_deref(), Some(&credential));
     }
 
     /// Removes a credential, with similar follow-ups as `put_credential`. Unused credentials that
@@ -444,6 +445,7 @@ impl Tx<'_> {
         self.retire_tokens(previous.as_deref(), None);
         self.store_webhook_events(previous.as_deref(), None);
         self.track_replaced(previous.as_deref(), None);
+        self.keep_account(previous.as_deref(), None);
 
         if !id.key.is_derived() {
             self.drop_unused(id, 0);

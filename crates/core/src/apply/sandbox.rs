@@ -16,6 +16,7 @@ use crate::command::{
     AddSigningKey, AttachProvider, CreateSandbox, DeleteSandbox, DetachProvider, Done, Kind,
     Outcome, RecordRenewal, Refusal, RevokeSandboxTokens, SetAttachment,
 };
+use crate::credential::Credential;
 use crate::id::{CredentialKey, ProviderId, SandboxId};
 use crate::involved::Involved;
 use crate::provider::{Provider, Sandbox, limit};
@@ -60,6 +61,7 @@ impl Tx<'_> {
             backend: command.backend,
             revoked_at: None,
             attachments: BTreeMap::new(),
+            accounts: BTreeMap::new(),
             expires_at: command
                 .ttl_ms
                 .map(|ms| self.stamp.at + Duration::from_millis(ms)),
@@ -217,14 +219,42 @@ impl Tx<'_> {
         let mut sandbox = self.sandbox(command.sandbox)?;
         check_version(Kind::Sandbox, sandbox.version, command.expected_version)?;
         let attached = self.check_attach(&sandbox, provider, &sandbox.attachment(provider))?;
-        if sandbox.providers.contains(&provider) {
+
+        // Attaching a connector again accepts the account that its user has now.
+        let had_account = sandbox.accounts.remove(&provider).is_some();
+        if !sandbox.providers.contains(&provider) {
+            sandbox.providers.push(provider);
+            self.announce_missing_key(&sandbox, provider);
+        } else if !had_account {
             return changed(false);
         }
 
-        sandbox.providers.push(provider);
-        self.announce_missing_key(&sandbox, provider);
         self.touch_sandbox(sandbox, "attach-provider", &attached);
         changed(true)
+    }
+
+    /// Notes the account of a connection in its user's sandboxes when the connection stops having it,
+    /// so that they do not follow a login with another one. `after` is `None` for a deletion.
+    pub(super) fn keep_account(&mut self, before: Option<&Credential>, after: Option<&Credential>) {
+        let Some(before) = before else { return };
+        let Some((connector, account)) = before.connector().zip(before.account()) else {
+            return;
+        };
+        if after.and_then(Credential::account) == Some(account)
+            || !self.state.has(Feature::KeptAccounts)
+        {
+            return;
+        }
+
+        let connection = self.state.providers.get(&before.id.provider);
+        let user = connection.and_then(|connection| connection.user());
+        let sandboxes = user.into_iter().flat_map(|u| self.state.sandboxes_of(u));
+        let following = sandboxes
+            .filter(|s| s.providers.contains(&connector) && !s.accounts.contains_key(&connector));
+        for mut sandbox in Vec::from_iter(following.map(|sandbox| sandbox.as_ref().clone())) {
+            sandbox.accounts.insert(connector, account.to_owned());
+            self.put_sandbox(sandbox);
+        }
     }
 
     /// Attaches a provider with a narrowing, rules or other variable names, or changes these for an
@@ -284,6 +314,7 @@ impl Tx<'_> {
         }
 
         sandbox.providers.retain(|p| *p != provider);
+        sandbox.accounts.remove(&provider);
         let former = sandbox.attachments.remove(&provider).unwrap_or_default();
         let token_epoch = sandbox.token_epoch;
         self.touch_sandbox(sandbox, "detach-provider", &detached);

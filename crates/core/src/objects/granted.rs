@@ -85,6 +85,11 @@ impl Account {
 /// in a Salesforce id. From [`Feature::WholeAccountIds`] on, such an id matches by what is left at
 /// its ends.
 pub(crate) fn may_be_same_account(state: &State, a: &str, b: &str) -> bool {
+    a == b || (state.has(Feature::WholeAccountIds) && ids_match(a, b))
+}
+
+/// Like [`may_be_same_account`], at a level that has that feature.
+pub(crate) fn ids_match(a: &str, b: &str) -> bool {
     const MASK: &str = "[redacted]";
     fn ends(id: &str) -> (&str, &str) {
         let start = id.split_once(MASK).map_or(id, |(start, _)| start);
@@ -92,8 +97,7 @@ pub(crate) fn may_be_same_account(state: &State, a: &str, b: &str) -> bool {
         (start, end)
     }
 
-    let is_masked = a.contains(MASK) || b.contains(MASK);
-    if !is_masked || !state.has(Feature::WholeAccountIds) {
+    if !a.contains(MASK) && !b.contains(MASK) {
         return a == b;
     }
 

@@ -37,6 +37,10 @@ pub struct ServerHost {
 }
 
 impl KeyServer {
+    pub(crate) fn is_empty(&self) -> bool {
+        !self.is_vendor && self.hosts.is_empty()
+    }
+
     /// Adds the vendor and the hosts of `other`.
     pub(crate) fn extend(&mut self, other: Self) {
         self.is_vendor |= other.is_vendor;

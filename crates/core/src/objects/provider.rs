@@ -190,6 +190,10 @@ pub struct Sandbox {
     /// The [backend](crate::backend) that created it; never changes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backend: Option<ClientId>,
+    /// For each connector whose connection was replaced or deleted while it was attached, the id of
+    /// the account that the user had before.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub accounts: BTreeMap<ProviderId, String>,
     /// The set of files for which `evermint apply` created it; empty if it did not.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub set: String,

@@ -185,8 +185,8 @@ impl Profile {
             .collect()
     }
 
-    /// Whether a variable of [`environment`](Self::environment) has the profile's default, because
-    /// the provider lacks its setting.
+    /// Whether a variable of [`environment`](Self::environment) has a
+    /// [default](super::ConfigKey::is_default).
     pub fn is_default_variable(
         &self,
         config: &BTreeMap<String, String>,
@@ -194,6 +194,6 @@ impl Profile {
     ) -> bool {
         self.config
             .iter()
-            .any(|key| key.env_vars.contains(variable) && key.given_value(config).is_none())
+            .any(|key| key.env_vars.contains(variable) && key.is_default(config))
     }
 }

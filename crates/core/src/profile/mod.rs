@@ -534,6 +534,9 @@ impl MaterialSpec {
     }
 }
 
+/// The beginning of a [`ConfigKey::default_mark`].
+pub const DEFAULT_MARK: &str = "default.";
+
 impl ConfigKey {
     /// Whether `name` is its name or an alias.
     pub fn is_called(&self, name: &str) -> bool {
@@ -544,6 +547,18 @@ impl ConfigKey {
     /// are ignored.
     pub fn value<'a>(&'a self, config: &'a BTreeMap<String, String>) -> Option<&'a str> {
         self.given_value(config).or(self.default.as_deref())
+    }
+
+    /// The setting that marks a copied value of this one as a default. It repeats that value.
+    pub fn default_mark(&self) -> String {
+        format!("{DEFAULT_MARK}{}", self.name)
+    }
+
+    /// Whether nobody has given the value for the provider, so that a program's own choice takes
+    /// precedence: it is the profile's, or was copied from a key file or from a machine.
+    pub fn is_default(&self, config: &BTreeMap<String, String>) -> bool {
+        self.given_value(config)
+            .is_none_or(|value| config.get(&self.default_mark()).is_some_and(|v| v == value))
     }
 
     /// The provider's own value, without the profile's default.

@@ -276,8 +276,8 @@ impl Profile {
 
             let is_given =
                 material.contains_key(&known.name) || request.secrets.contains_key(&known.name);
-            let default = known.default.as_deref();
-            let default = default.or_else(|| self.setting_for(known)?.value(settings));
+            let setting = self.setting_for(known).and_then(|key| key.value(settings));
+            let default = setting.or(known.default.as_deref());
             if !is_given && let Some(default) = default {
                 material.insert(known.name.clone(), default.to_owned());
             } else if known.required && !is_given && !is_waived(&known.name) {

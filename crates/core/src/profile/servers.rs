@@ -174,18 +174,6 @@ impl Server<'_> {
 }
 
 impl Profile {
-    /// The host of the issuer for `host`, if that is in a separate cloud of the vendor. The rules that
-    /// test only `token_url` tell: one withholds its issuer's tokens from `host`, and another does not.
-    pub fn issuer_of_cloud(&self, host: &str) -> Option<&str> {
-        let by_issuer = |rule: &&ServerRule| rule.when.keys().eq(["token_url"]);
-        let (foreign, own): (Vec<_>, Vec<_>) = (self.servers.iter().filter(by_issuer))
-            .partition(|rule| rule.replaced_domain(host).is_some());
-        match own[..] {
-            [own] if !foreign.is_empty() => own.when["token_url"].first().map(String::as_str),
-            _ => None,
-        }
-    }
-
     /// The [`bindings`](Self::bindings) that do not depend on a host that the operator has entered.
     /// They are the vendor's, whichever server the operator's settings name.
     pub(crate) fn fixed_bindings(&self, config: &BTreeMap<String, String>) -> Vec<Binding> {

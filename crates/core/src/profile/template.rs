@@ -235,7 +235,7 @@ pub(crate) fn is_label(text: &str) -> bool {
 }
 
 /// Letters, digits, `-`, `_`, `.` and `~`, but not `.` or `..`.
-pub(crate) fn is_segment(text: &str) -> bool {
+pub fn is_segment(text: &str) -> bool {
     let plain = |c: char| c.is_ascii_alphanumeric() || "-_.~".contains(c);
     !text.is_empty() && text.chars().all(plain) && text != "." && text != ".."
 }

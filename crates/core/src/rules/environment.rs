@@ -51,6 +51,8 @@ pub struct SecretPart {
     /// The vendor's endpoints that are not in `bindings`, because the credential is used with a
     /// model gateway, or because only a user's login will tell their tenant.
     pub withheld: Vec<Binding>,
+    /// The provider's model gateway, if that is on loopback. It is not in `bindings`.
+    pub local_gateway: Option<Binding>,
     /// The terms on which the sandbox uses the provider.
     pub attachment: Attachment,
 }
@@ -77,7 +79,7 @@ pub struct Plain {
     pub key: String,
     /// The value, which is not secret.
     pub value: String,
-    /// Whether the value is the profile's default for a setting that the provider does not have.
+    /// Whether the value is a [default](crate::profile::ConfigKey::is_default).
     pub is_default: bool,
 }
 
@@ -185,6 +187,7 @@ impl<'a> EnvironmentBuilder<'a> {
                 variables,
                 bindings: key_destinations.endpoints.into(),
                 withheld: key_destinations.withheld,
+                local_gateway: destinations.local_gateway(&credential.id.key),
                 attachment: attached.attachment.clone(),
             });
         }

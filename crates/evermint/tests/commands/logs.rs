@@ -1,4 +1,4 @@
-//! Log lines in JSON, for programs.
+//! Log lines in JSON, for programs, and the rotation of logs.
 
 use std::process::Stdio;
 
@@ -7,6 +7,7 @@ use evermint_ports::free_port;
 use serde_json::Value;
 
 use crate::docs::{Serving, shell};
+use crate::operations::Host;
 use crate::test_env::run_with_input;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -61,4 +62,16 @@ async fn json_log_lines_name_a_mint_by_its_ticket_in_the_audit_trail() {
     assert_eq!(minted["span"]["ticket"], *ticket, "{minted:#}");
     assert_eq!(minted["level"], "INFO", "{minted:#}");
     issuer.shutdown().await;
+}
+
+/// logrotate sends SIGHUP after it has moved a log.
+#[test]
+fn a_replica_keeps_running_after_sighup() {
+    let host = Host::new();
+    host.run("evermint keygen --out kek; evermint cluster init --data-dir data");
+    let mut serving = host.serve("--data-dir data");
+
+    host.run(&format!("kill -HUP {}", serving.0.id()));
+    host.run("evermint provider create p --type generic --credential KEY=value");
+    assert_eq!(serving.0.try_wait().unwrap(), None);
 }

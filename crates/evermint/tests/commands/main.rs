@@ -50,6 +50,7 @@ mod results;
 mod revocation;
 mod routes;
 mod rules;
+mod run_choices;
 mod sandboxes;
 mod servers;
 mod services;

@@ -56,6 +56,7 @@ fn fuzz_a_token_says_what_was_signed_or_nothing() {
             identity: None,
             revoked_at: None,
             attachments: Default::default(),
+            accounts: Default::default(),
             expires_at: None,
             set: String::new(),
             user: None,

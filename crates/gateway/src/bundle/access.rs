@@ -52,7 +52,7 @@ pub(super) fn add(bundle: &mut v1::Bundle, inputs: &Inputs, catalog: &Catalog) {
         let name = provider.name.as_str();
         let profile = catalog.profile_for(&provider.kind, attached.profile.as_deref());
         let mut policy = v1::AccessPolicy {
-            attachment: attachment_rules(&inputs.sandbox, &attached.attachment.rules),
+            attachment: attachment_rules(&inputs.sandbox, &attached.attachment.rules, profile),
             endpoints: profile.map_or_else(Vec::new, |profile| endpoints(profile, provider)),
             ..v1::AccessPolicy::default()
         };
@@ -96,7 +96,14 @@ pub(super) fn add(bundle: &mut v1::Bundle, inputs: &Inputs, catalog: &Catalog) {
     }
 }
 
-fn attachment_rules(sandbox: &Sandbox, rules: &AccessRules) -> Option<v1::RuleSet> {
+fn attachment_rules(
+    sandbox: &Sandbox,
+    rules: &AccessRules,
+    profile: Option<&Profile>,
+) -> Option<v1::RuleSet> {
+    if rules.restrict_tools() && rules.access.is_none() && rules.allow.is_empty() {
+        return Some(only_mcp(rules, profile));
+    }
     if rules.restrict() {
         return Some(rule_set(rules));
     }
@@ -107,6 +114,26 @@ fn attachment_rules(sandbox: &Sandbox, rules: &AccessRules) -> Option<v1::RuleSe
         access: AccessLevel::Full.as_str().to_owned(),
         ..v1::RuleSet::default()
     })
+}
+
+/// Rules for tools that allow no other requests. A token that also works at an ordinary API gets only
+/// the usual path of an MCP server, because a program can give any request the form of MCP.
+fn only_mcp(rules: &AccessRules, profile: Option<&Profile>) -> v1::RuleSet {
+    let mut set = rule_set(rules);
+    set.mcp.get_or_insert_default().only_mcp = true;
+
+    let is_only_for_mcp = profile.is_some_and(|profile| {
+        profile.id.as_str() == "mcp" || profile.endpoints.iter().all(|e| e.protocol == "mcp")
+    });
+    if !is_only_for_mcp {
+        set.access.clear();
+        set.rules.push(v1::RequestPattern {
+            method: "*".to_owned(),
+            path: "/mcp/**".to_owned(),
+            query: Vec::new(),
+        });
+    }
+    set
 }
 
 /// Makes a reader refuse every request if it lacks a check that the rules need.
@@ -259,6 +286,7 @@ fn tool_rules(rules: &AccessRules) -> v1::McpRules {
         deny_rules: denied.map(pattern).collect(),
         versions: Vec::new(),
         lenient_tool_names: true,
+        only_mcp: false,
     }
 }
 
@@ -278,6 +306,7 @@ fn mcp_rules(rules: &McpRules) -> v1::McpRules {
         deny_rules: rules.deny.iter().map(pattern).collect(),
         versions: rules.versions.clone(),
         lenient_tool_names: rules.has_lenient_tool_names,
+        only_mcp: false,
     }
 }
 

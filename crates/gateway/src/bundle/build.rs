@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use evermint_core::attachment::Attachment;
 use evermint_core::bundle::{AttachedInput, Inputs, RouteInput};
-use evermint_core::connector::LOGIN_SCOPE;
+use evermint_core::connector::{LOGIN_SCOPE, MissingGrant};
 use evermint_core::credential::{Credential, Verdict};
 use evermint_core::environment::{Environment, Problem, SecretPart, environment};
 use evermint_core::id::{CredentialId, CredentialKey, Position};
@@ -18,7 +18,7 @@ use evermint_core::network::IpNetwork;
 use evermint_core::profile::catalog::Catalog;
 use evermint_core::profile::login::setting;
 use evermint_core::profile::route::Upstream;
-use evermint_core::provider::Provider;
+use evermint_core::provider::{Provider, Sandbox};
 use evermint_core::strategy::Strategy;
 use evermint_core::suggest;
 use evermint_core::time::UnixMs;
@@ -94,6 +94,7 @@ impl Fingerprint {
 const NO_VALUE_YET: &str = "there is no value yet";
 const NOT_CONNECTED: &str = "the user has not connected";
 const GRANT_ENDED: &str = "the user's grant has expired or was revoked";
+const OTHER_ACCOUNT: &str = "the user has connected another account";
 
 /// The credentials of a bundle. Each one that is not served comes with the reason, and with what to
 /// do about it.
@@ -104,7 +105,7 @@ fn with_reasons<'a>(
 ) -> impl Iterator<Item = (&'a Credential, Option<NotServed>)> {
     inputs.attached.iter().flat_map(move |attached| {
         attached.credentials.iter().map(move |credential| {
-            let mut why = why_not_served(credential, now);
+            let mut why = why_not_served(credential, &inputs.sandbox, now);
             if let Some(why) = &mut why
                 && let Some(advice) = advice(inputs, catalog, attached, credential, now)
             {
@@ -130,7 +131,13 @@ fn advice(
     }
 
     let user = inputs.sandbox.user.as_ref()?;
-    if !credential.is_template() && credential.missing_grant(now).is_none() {
+    let missing = credential.missing_grant_in(&inputs.sandbox, now);
+    if missing == Some(MissingGrant::OtherAccount) {
+        let command = suggest!("sandbox attach {} {}", inputs.sandbox.name, provider.name)
+            .in_workspace(&provider.workspace);
+        return Some(format!("{command} lets the sandbox use it"));
+    }
+    if missing.is_none() {
         let state = match credential.verdict(now) {
             Verdict::Fresh => return None,
             Verdict::Pending
@@ -164,17 +171,19 @@ fn advice(
     Some(format!("{command} creates a link"))
 }
 
-fn why_not_served(credential: &Credential, now: UnixMs) -> Option<NotServed> {
+fn why_not_served(credential: &Credential, sandbox: &Sandbox, now: UnixMs) -> Option<NotServed> {
     let not_served = |verdict, cause| {
         let cause = Cow::Borrowed(cause);
         Some(NotServed { verdict, cause })
     };
 
-    if credential.is_template() {
-        return not_served(Verdict::NeedsReauthorization, NOT_CONNECTED);
-    }
-    if credential.missing_grant(now).is_some() {
-        return not_served(Verdict::NeedsReauthorization, GRANT_ENDED);
+    if let Some(missing) = credential.missing_grant_in(sandbox, now) {
+        let cause = match missing {
+            MissingGrant::Missing => NOT_CONNECTED,
+            MissingGrant::Ended => GRANT_ENDED,
+            MissingGrant::OtherAccount => OTHER_ACCOUNT,
+        };
+        return not_served(Verdict::NeedsReauthorization, cause);
     }
 
     // A connection is minted on demand. Reading it makes it due, so its token is on the way.
@@ -254,10 +263,14 @@ pub(crate) fn build(
     if let Some(user) = &inputs.sandbox.user {
         bundle.user = user.to_string();
     }
-    // Likewise, earlier releases do not have this list in their revision.
+    // Likewise, earlier releases do not have these fields in their revision.
     let defaults = environment.plain.iter().filter(|plain| plain.is_default);
     bundle.default_variables = defaults.map(|plain| plain.key.clone()).collect();
     describe_logins(&mut bundle, &environment);
+    service::describe_types(&mut bundle, inputs, catalog);
+    for (encoded, part) in bundle.credentials.iter_mut().zip(&environment.secrets) {
+        encoded.local_gateway = part.local_gateway.as_ref().map(encode::binding);
+    }
     // Without a data key, no agent gets this bundle, because its secret cannot be checked.
     bundle.report_key = report_key::derive(keyring, &inputs.sandbox).unwrap_or_default();
 
@@ -269,7 +282,7 @@ pub(crate) fn build(
         ends: expiries(&bundle),
         lacks_token: inputs
             .credentials()
-            .any(|c| why_not_served(c, now).is_some()),
+            .any(|c| why_not_served(c, &inputs.sandbox, now).is_some()),
         failures,
     };
     wipe(bundle, opened);
@@ -544,7 +557,8 @@ impl Assembler<'_> {
             .iter()
             .filter_map(|attached| {
                 let user = self.inputs.sandbox.user.as_ref()?;
-                let why = attached.credentials.first()?.missing_grant(self.now)?;
+                let credential = attached.credentials.first()?;
+                let why = credential.missing_grant_in(&self.inputs.sandbox, self.now)?;
                 Some(encode::login(&attached.provider, user, why))
             })
             .collect()

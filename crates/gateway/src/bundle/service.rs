@@ -1,5 +1,5 @@
-//! The fields of a bundle's credential that describe its service: other names for its variable, and
-//! the time from which the service accepts a new token.
+//! The fields of a bundle that describe a provider's service: the variables that its tools read, and
+//! the time from which it accepts a new token.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -93,6 +93,37 @@ pub(super) fn arrange_github_endpoints(credentials: &mut [v1::BundleCredential])
             .extract_if(.., |endpoint| endpoint.host == GITHUB_MCP_HOST)
             .collect();
         token.endpoints.sort_by_key(|endpoint| endpoint.host.len());
+    }
+}
+
+/// Adds the settings of each attached provider's type, and the secrets' variables of a provider that
+/// has no credential to name them.
+pub(super) fn describe_types(bundle: &mut v1::Bundle, inputs: &Inputs, catalog: &Catalog) {
+    for attached in &inputs.attached {
+        let provider = &attached.provider;
+        let profile = catalog.profile_for(&provider.kind, attached.profile.as_deref());
+        let Some(profile) = profile.filter(|profile| profile.id.as_str() != GENERIC_PROFILE) else {
+            continue;
+        };
+        if attached.credentials.is_empty() {
+            bundle.rival_variables.extend(secret_variables(profile));
+        }
+
+        for key in &profile.config {
+            let mut variables = Vec::from_iter(key.env_vars.iter().map(ToString::to_string));
+            for name in std::iter::once(&key.name).chain(&key.aliases) {
+                if !name.contains(char::is_lowercase) && !variables.contains(name) {
+                    variables.push(name.clone());
+                }
+            }
+            bundle.settings.push(v1::ProviderSetting {
+                provider: provider.name.to_string(),
+                name: key.name.clone(),
+                variables,
+                value: key.value(&provider.config).unwrap_or_default().to_owned(),
+                is_default: key.is_default(&provider.config),
+            });
+        }
     }
 }
 

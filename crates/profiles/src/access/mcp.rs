@@ -42,13 +42,6 @@ pub(super) fn read(policy: &BTreeMap<String, String>, warn: &mut Warn<'_>) -> Op
     let options = field("mcp").unwrap_or_default();
     let has_allow_list = field("rules").is_some() || policy.get("rules").is_some_and(|r| r == "[]");
 
-    // OpenShell refuses presets here, and they say nothing about tools.
-    if field("access").is_some_and(|access| access != "full") {
-        warn(
-            "access",
-            "is not enforced for the protocol mcp: use `rules` with `method` and `tool`",
-        );
-    }
     if !has_allow_list && field("deny_rules").is_none() && options.is_null() {
         return None;
     }

@@ -112,7 +112,7 @@ const ROWS: &[(&str, &str, &str, &str)] = &[
     ("quickbooks", "", "quickbooks.api.intuit.com", ""),
     ("reddit", "", "oauth.reddit.com", ""),
     ("salesforce", "domain=acme", "acme.my.salesforce.com", "login.salesforce.com globex.my.salesforce.com"),
-    ("sap-btp", "subdomain=acme region=eu10", "api.ai.prod.eu-central-1.aws.ml.hana.ondemand.com", ""),
+    ("sap-btp", "subdomain=acme region=eu10 api_host=acme.cfapps.eu10.hana.ondemand.com", "acme.cfapps.eu10.hana.ondemand.com", "globex.cfapps.eu10.hana.ondemand.com"),
     ("sentry", "", "sentry.io de.sentry.io", "globex.sentry.io"),
     ("servicenow", "instance=acme", "acme.service-now.com", "globex.service-now.com"),
     ("shopify", "shop=acme", "acme.myshopify.com", "globex.myshopify.com"),

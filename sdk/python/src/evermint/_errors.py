@@ -30,7 +30,7 @@ class LoginRequiredError(RefusedError):
         self.connector = details.get("connector", "")
         self.user = details.get("user", "")
         self.grant = details.get("grant", "")
-        """`missing` if the user has not connected, `ended` if the issuer refuses the grant."""
+        """`missing` (not connected), `ended` (the issuer refuses it), or `other-account` (not the sandbox's)."""
         self.connect_url = details.get("connect_url") or None
         """The app's page where the user connects, if the connector names one."""
         self.link_path = details.get("link_path", "")

@@ -6,7 +6,6 @@ import contextvars
 import dataclasses
 import os
 import secrets
-import warnings
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, TypeVar, final
@@ -60,14 +59,12 @@ def _choose_login(given: _config.Login, *, has_certificate: bool) -> tuple[_conf
     return _config.Login(None, None, None, None, token_file), False
 
 
-def _drop_empty_rules(attachment: dict[str, Any]) -> None:
-    """Warns about an empty list of rules, which looks as if it allowed nothing."""
+def _check_rules(attachment: dict[str, Any]) -> None:
+    """Refuses an empty list of rules. It looks as if it allowed nothing, and the API cannot tell it from none."""
     if attachment.get("rules") in ([], ()) and not attachment.get("access"):
-        del attachment["rules"]
-        warnings.warn(
-            f"the rules of provider {attachment.get('provider')} are empty, which allows every request and every MCP "
-            'tool; to allow none, leave the provider out, or give it "deny_rules": ["* /**"]',
-            stacklevel=3,
+        raise ConfigurationError(
+            f'the rules of provider {attachment.get("provider")} are empty; give "access": "full" to allow all '
+            'requests, or leave the provider out to allow none'
         )
 
 
@@ -132,7 +129,7 @@ class Sandbox:
         self._agent = {"url": agent_url, "files": os.fspath(files or "")}
         self._restricted = [dict(provider) for provider in providers if not isinstance(provider, str)]
         for attachment in self._restricted:
-            _drop_empty_rules(attachment)
+            _check_rules(attachment)
         self._settings: dict[str, Any] = {
             "name": self.name,
             "providers": [provider for provider in providers if isinstance(provider, str)],
@@ -173,9 +170,7 @@ class Sandbox:
         try:
             for attachment in self._restricted:
                 body = {"attachment": attachment, "wait_ms": NARROWING_WAIT_MS}
-                attached = self._api.request("POST", f"{self._path}:setAttachment", body)
-                for warning in attached.get("warnings", []):
-                    logger.warning("provider %s of sandbox %s: %s", attachment.get("provider"), self.name, warning)
+                self._api.request("POST", f"{self._path}:setAttachment", body)
             issued = self._api.request("POST", f"{self._path}/environment", self._agent)
         except BaseException:
             self._delete()

@@ -41,6 +41,8 @@ pub(super) struct Message {
     pub(super) method: Option<String>,
     /// Set for `tools/call`.
     pub(super) tool: Option<String>,
+    /// Whether it has the member `jsonrpc`.
+    pub(super) is_json_rpc: bool,
 }
 
 /// Whether a request is from an MCP client. Its first one has no header of MCP, but has to accept both
@@ -124,10 +126,12 @@ impl Messages {
 impl Message {
     fn read(object: &JsonObject) -> Result<Self, Ambiguity> {
         check_names(object, &["method", "params"])?;
+        let is_json_rpc = object.has("jsonrpc");
         if !object.has("method") {
             return Ok(Self {
                 method: None,
                 tool: None,
+                is_json_rpc,
             });
         }
 
@@ -145,6 +149,7 @@ impl Message {
         Ok(Self {
             method: Some(method),
             tool,
+            is_json_rpc,
         })
     }
 }

@@ -8,6 +8,7 @@ mod message;
 use evermint_client::{McpPattern, McpRules};
 use evermint_core::wildcard;
 use http::Method;
+use http::header::ACCEPT;
 
 use message::{Ambiguity, CALL, Message};
 pub(crate) use message::{Messages, VERSION_HEADER, is_from_client};
@@ -39,6 +40,11 @@ pub(super) fn check(
     rules: &McpRules,
     request: &AccessRequest<'_>,
 ) -> Option<(ViolationKind, String)> {
+    if rules.only_mcp && !has_form_of_mcp(request) {
+        let rule = "rules for tools allow only MCP requests; --allow or --access allows others";
+        return Some((ViolationKind::Other, rule.to_owned()));
+    }
+
     let parsed;
     let messages = match (request.content.mcp, request.content.members) {
         // The agent has built the call of a model itself.
@@ -83,6 +89,24 @@ pub(super) fn check(
         .all
         .iter()
         .find_map(|message| check_message(rules, message))
+}
+
+/// Whether a request opens an event stream, ends a session, or has only JSON-RPC messages.
+fn has_form_of_mcp(request: &AccessRequest<'_>) -> bool {
+    let accept = request
+        .headers
+        .get(ACCEPT)
+        .and_then(|value| value.to_str().ok());
+    match (request.method.as_str(), request.content.mcp) {
+        ("GET", _) => accept.is_some_and(|types| types.contains("text/event-stream")),
+        ("DELETE", _) => request.headers.contains_key("mcp-session-id"),
+        ("POST", Some(Ok(messages))) => {
+            !messages.all.is_empty() && messages.all.iter().all(|message| message.is_json_rpc)
+        }
+        // It is refused for the reason in the error.
+        ("POST", Some(Err(_))) => true,
+        _ => false,
+    }
 }
 
 /// `None` if the agent does not know the revision of the request.

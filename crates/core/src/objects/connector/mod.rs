@@ -185,4 +185,6 @@ pub enum MissingGrant {
     Missing,
     /// The issuer refuses the grant.
     Ended,
+    /// The user has connected another account than the one that the reading sandbox has used.
+    OtherAccount,
 }

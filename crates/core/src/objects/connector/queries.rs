@@ -12,6 +12,7 @@ use super::{LOGIN_SCOPE, MissingGrant, Usage, UserId, login};
 use crate::client::OAuthClient;
 use crate::credential::{Credential, Phase, Refresh, RefreshConfig, Verdict};
 use crate::doubt;
+use crate::granted::ids_match;
 use crate::id::{CredentialId, Position, ProfileId, ProviderId, SandboxId};
 use crate::profile::login::setting;
 use crate::provider::{Provider, Sandbox};
@@ -202,6 +203,20 @@ impl Credential {
             _ => false,
         };
         has_ended.then_some(MissingGrant::Ended)
+    }
+
+    /// Like [`missing_grant`](Self::missing_grant), for a reader in `sandbox`.
+    pub fn missing_grant_in(&self, sandbox: &Sandbox, now: UnixMs) -> Option<MissingGrant> {
+        let kept = self.connector().and_then(|id| sandbox.accounts.get(&id));
+        match kept.zip(self.account()) {
+            Some((kept, current)) if !ids_match(kept, current) => Some(MissingGrant::OtherAccount),
+            _ => self.missing_grant(now),
+        }
+    }
+
+    /// The issuer's id of the account that has logged in, if it has named one.
+    pub(crate) fn account(&self) -> Option<&str> {
+        self.refresh.as_ref()?.account()
     }
 
     /// Whether it is a connection that has never had a grant, because the issuer refused its first

@@ -1,5 +1,6 @@
 //! A grant is revoked when its last holder leaves.
 
+use evermint_core::command::{AttachProvider, CreateSandbox};
 use evermint_core::granted::{Account, Granted};
 use evermint_core::profile::revocation::Reach;
 use evermint_core::shared_grant::GrantToken;
@@ -95,4 +96,40 @@ fn a_corrected_client_secret_retries_a_rejected_revocation_immediately() {
         ..update(&w)
     })));
     assert!(running(&w)[0].work().unwrap().next_at() <= w.now);
+}
+
+#[test]
+fn a_sandbox_follows_its_user_to_another_account_only_when_it_is_attached_again() {
+    let missing = |w: &World, task: u128| {
+        credential(w, 1).missing_grant_in(&w.state.sandboxes[&SandboxId(task)], w.now)
+    };
+    let start = |w: &mut World, task: u128| {
+        w.done(Command::CreateSandbox(CreateSandbox {
+            providers: vec![CONNECTOR],
+            user: Some("u1".parse().unwrap()),
+            ..CreateSandbox::new(SandboxId(task), format!("task-{task}").parse().unwrap())
+        }));
+    };
+
+    for (first, second, is_other) in [("a", "b", true), ("a", "a", false), (MASKED, WHOLE, false)] {
+        let mut w = with_users(&[account(first)]);
+        start(&mut w, 1);
+        leave(&mut w, 1, true);
+        import(&mut w, 1, &account(second));
+        start(&mut w, 2);
+
+        let expected = is_other.then_some(MissingGrant::OtherAccount);
+        assert_eq!(
+            [missing(&w, 1), missing(&w, 2)],
+            [expected, None],
+            "{second}"
+        );
+
+        w.done(Command::AttachProvider(AttachProvider {
+            sandbox: SandboxId(1),
+            provider: CONNECTOR,
+            expected_version: None,
+        }));
+        assert_eq!(missing(&w, 1), None);
+    }
 }

@@ -3,6 +3,7 @@
 use std::io::{BufRead as _, BufReader};
 use std::process::Stdio;
 
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 use super::{Place, Running, Variables, ends, through, variables};
@@ -93,6 +94,16 @@ fn secret(program: &Variables) -> String {
 
 fn direct() -> reqwest::Client {
     reqwest::Client::builder().no_proxy().build().unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_agent_keeps_serving_after_sighup() {
+    let place = Place::start().await;
+    let (mut agent, url) = place.shared();
+
+    kill_process(Pid::from_child(&agent.0), Signal::HUP).unwrap();
+    place.until_answer(&place.env("a", &url), "key-of-a").await;
+    assert_eq!(agent.0.try_wait().unwrap(), None);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -77,17 +77,10 @@ impl Clients for Services {
                 expires_at: request.expires_at_ms.and_then(expiry),
             })
         })?;
-        let before = self.operations.replica.latest();
         let written = self.operations.create_client(&call, new).await?;
-        let created = written
-            .result
-            .client
-            .as_ref()
-            .map(|client| crate::operations::resources::Stored::Client(client));
-        let warnings = created.map(|client| self.operations.narrowing_risks(&before, &client));
         let (client, secret) = self.encode_with_secret(&written.state, &written.result);
         Ok(Response::new(v1::CreateClientResponse {
-            warnings: warnings.unwrap_or_default(),
+            warnings: Vec::new(),
             client,
             secret,
             position: written.position.0,

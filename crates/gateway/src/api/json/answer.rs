@@ -97,8 +97,27 @@ fn unreadable() -> Status {
 pub(super) fn to_json(message: &DynamicMessage) -> Json {
     let json = message.serialize_with_options(serde_json::value::Serializer, &JSON_OPTIONS);
     let mut json = json.expect("messages of the API have no types without a JSON form");
+    omit_empty_rules(&mut json);
     json.sort_all_objects();
     json
+}
+
+/// Removes the lists for which a request is refused, so that an attachment can be sent back.
+fn omit_empty_rules(json: &mut Json) {
+    match json {
+        Json::Array(items) => items.iter_mut().for_each(omit_empty_rules),
+        Json::Object(members) => {
+            let is_empty = |name: &str| members.get(name).is_some_and(|v| *v == json!([]));
+            if is_empty("rules")
+                && members.get("access") == Some(&json!(""))
+                && members.contains_key("narrow")
+            {
+                members.remove("rules");
+            }
+            members.values_mut().for_each(omit_empty_rules);
+        }
+        _ => {}
+    }
 }
 
 /// The HTTP answer for the response of a method.

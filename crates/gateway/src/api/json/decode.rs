@@ -175,6 +175,7 @@ fn decode_message(
     json: &Map<String, Json>,
 ) -> DynamicMessage {
     let mut message = DynamicMessage::new(descriptor.clone());
+    let has_level = json.get("access").is_some_and(|v| !v.is_null() && v != "");
     for (name, json) in json {
         let found = find_field(fields, prefix, descriptor, name);
         let Some(field) = found.filter(|_| !json.is_null()) else {
@@ -184,13 +185,18 @@ fn decode_message(
 
         // Protobuf cannot tell an empty list from a missing one, so the strictest-looking request
         // would have no limit.
-        if field.full_name() == "evermint.v1.CreateSandboxRequest.allowed_hosts"
-            && json.as_array().is_some_and(Vec::is_empty)
-        {
-            fields.problem(
-                &path,
-                r#"is empty; use ["none"] to allow no host, or omit it to allow all"#,
-            );
+        if json.as_array().is_some_and(Vec::is_empty) {
+            match field.full_name() {
+                "evermint.v1.CreateSandboxRequest.allowed_hosts" => fields.problem(
+                    &path,
+                    r#"is empty; use ["none"] to allow no host, or omit it to allow all"#,
+                ),
+                "evermint.v1.Attachment.rules" if !has_level => fields.problem(
+                    &path,
+                    r#"is empty; give "access": "full" to allow all requests, or omit it and give "deny_rules": ["* /**"] to allow none"#,
+                ),
+                _ => {}
+            }
         }
 
         let rivals: Vec<_> = match field.containing_oneof() {

@@ -5,7 +5,6 @@
 mod answer;
 mod binding;
 mod decode;
-mod empty_lists;
 mod idempotency;
 mod openapi;
 #[cfg(test)]
@@ -30,7 +29,6 @@ use crate::error::{self, Error};
 use crate::transport::http::HttpServer;
 use crate::transport::message::{self, Transcoder};
 use binding::{BINDINGS, Binding};
-pub(crate) use empty_lists::EmptyListWarning;
 pub(crate) use openapi::{PATH as OPENAPI_PATH, document as openapi};
 
 /// Passes a request to its gRPC service.
@@ -78,8 +76,6 @@ fn rewrite_as_grpc(request: &mut Request) -> Result<&'static Binding, Box<Respon
     let version = request.version();
     let query = request.uri().query().unwrap_or_default();
     parameters.extend(url::form_urlencoded::parse(query.as_bytes()).into_owned());
-    let warning = EmptyListWarning::default();
-    request.extensions_mut().insert(warning.clone());
     let transcode = move |body: &[u8]| {
         if !body.is_empty() && !binding.has_body {
             return Err(error::invalid_field(
@@ -90,9 +86,7 @@ fn rewrite_as_grpc(request: &mut Request) -> Result<&'static Binding, Box<Respon
         if !body.is_empty() && !has_content_type {
             return Err(not_json());
         }
-        let encoded = encode(binding, &parameters, body, version)?;
-        warning.inspect(binding.method.input().name(), body);
-        Ok(encoded)
+        encode(binding, &parameters, body, version)
     };
     let extensions = request.extensions_mut();
     extensions.insert(Transcoder(Arc::new(transcode)));

@@ -359,6 +359,7 @@ mod tests {
             identity: None,
             revoked_at: None,
             attachments: Default::default(),
+            accounts: Default::default(),
             expires_at: None,
             set: String::new(),
             user: None,

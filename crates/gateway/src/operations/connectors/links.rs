@@ -7,7 +7,7 @@
 //! A *tenant* consists of the settings, such as a subdomain, that select a user's endpoints at the
 //! issuer.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -164,7 +164,14 @@ impl Operations {
         let mut planned = self.stored_login_plan(call, connector, tenant.clone())?;
         let scopes = &mut planned.login.scopes;
         let more = added.iter().flat_map(Scopes::words).map(str::to_owned);
-        let more = Vec::from_iter(more.filter(|scope| !scopes.contains(scope)));
+
+        // Only this scope makes such an issuer name the account, which sandboxes have to keep.
+        let specs = found.iter().flat_map(|entry| &entry.profile().credentials);
+        let usual = specs
+            .flat_map(|c| &c.refresh)
+            .flat_map(|spec| &spec.authorization_scopes);
+        let more = BTreeSet::from_iter(more.chain(usual.filter(|s| *s == "openid").cloned()));
+        let more = Vec::from_iter(more.into_iter().filter(|scope| !scopes.contains(scope)));
         scopes.extend(more);
 
         let target = Target::Connection {

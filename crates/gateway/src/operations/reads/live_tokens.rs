@@ -136,6 +136,13 @@ impl Operations {
         permit: &Permit,
         mut found: ReadableCredential,
     ) -> Result<LiveToken, Error> {
+        if live_value(&found.credential, self.replica.now()).is_none()
+            && let Some(reason) = Box::pin(self.why_waiting(&found.credential)).await
+        {
+            self.replica.check_staleness()?;
+            return Err(self.no_live_token(&found, Some(&reason)));
+        }
+
         // The wait is unnecessary if no replica can have an older live token. That holds for the
         // first token of a derived credential, and when `is_only` says so.
         let is_first = found.credential.is_derived() && found.credential.generation.0 == 1;
@@ -187,7 +194,7 @@ impl Operations {
         if is_same && live_value(&current.credential, self.replica.now()).is_some() {
             Ok(current)
         } else {
-            Err(self.no_live_token(&current))
+            Err(self.no_live_token(&current, None))
         }
     }
 
@@ -198,7 +205,7 @@ impl Operations {
         self.replica.check_staleness()?;
         let now = self.replica.now();
         let state = self.state();
-        let value = live_value(credential, now).ok_or_else(|| self.no_live_token(found))?;
+        let value = live_value(credential, now).ok_or_else(|| self.no_live_token(found, None))?;
         let mut values = BTreeMap::new();
         for (output, sealed) in &value.outputs {
             let context = Context::value(&credential.id, output);
@@ -226,7 +233,8 @@ impl Operations {
         })
     }
 
-    fn no_live_token(&self, found: &ReadableCredential) -> Error {
+    /// `blocked_by` says what holds back the mint, if its owner has named that.
+    fn no_live_token(&self, found: &ReadableCredential, blocked_by: Option<&str>) -> Error {
         let provider = &found.provider.name;
         let credential = &found.credential;
         let key = &found.key;
@@ -249,10 +257,14 @@ impl Operations {
         } else {
             suggest!("provider refresh status {}", provider)
         };
-        let message = format!(
-            "{provider}/{key} has no live token now (status: {status}); {} shows the cause",
-            command.in_workspace(&credential.workspace)
-        );
+        let cause = match blocked_by {
+            Some(reason) => format!("its mint waits, because {reason}"),
+            None => format!(
+                "{} shows the cause",
+                command.in_workspace(&credential.workspace)
+            ),
+        };
+        let message = format!("{provider}/{key} has no live token now (status: {status}); {cause}");
         let retry_after = retry_after.clamp(Duration::from_secs(1), RETRY_MAX);
         error::new(Reason::NoLiveToken, message).retry(retry_after)
     }

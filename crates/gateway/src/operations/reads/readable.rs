@@ -156,9 +156,10 @@ impl Operations {
             };
         }
 
+        let mut sandbox = None;
         let user = match &call.caller {
             Caller::Sandbox(claims) => {
-                let sandbox = state.sandboxes.get(&claims.sandbox);
+                sandbox = state.sandboxes.get(&claims.sandbox);
                 let user = sandbox.and_then(|sandbox| sandbox.user.as_ref());
                 let user = user.filter(|user| named.is_none_or(|named| named == *user));
                 user.ok_or_else(|| error::denied("a sandbox gets the tokens of its own user only"))?
@@ -175,7 +176,11 @@ impl Operations {
         {
             (found.provider, found.credential) = (Arc::clone(connection), Arc::clone(credential));
         }
-        let missing_grant = found.credential.missing_grant(self.replica.now());
+        let now = self.replica.now();
+        let missing_grant = match sandbox {
+            Some(sandbox) => found.credential.missing_grant_in(sandbox, now),
+            None => found.credential.missing_grant(now),
+        };
         found.required_login =
             missing_grant.map(|why| Box::new(encode::login(&connector, user, why)));
         Ok(found)

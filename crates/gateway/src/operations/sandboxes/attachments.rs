@@ -25,7 +25,7 @@ use evermint_seal::Context;
 use tokio::time::Instant;
 
 use super::Attachment as Pair;
-use super::rule_warnings::{open_api_warning, rule_warnings};
+use super::grant_risk::check_grant_risk;
 use crate::auth::caller::{Call, Permit};
 use crate::auth::roles::Role;
 use crate::error::{self, Error};
@@ -55,7 +55,6 @@ pub(crate) struct Attached {
     pub(crate) is_changed: bool,
     /// Whether the provider was not attached before.
     pub(crate) is_new: bool,
-    pub(crate) warnings: Vec<String>,
 }
 
 impl Operations {
@@ -115,11 +114,6 @@ impl Operations {
         }
 
         let narrowed = attachment.narrowed.clone();
-        let mut warnings = rule_warnings(&attachment.rules);
-        if let Some(entry) = self.profile_of(&provider) {
-            warnings.extend(open_api_warning(&attachment.rules, entry.profile()));
-        }
-        warnings.extend(self.narrowing_risk(&self.state(), provider.id, narrowed.as_ref()));
         let command = Command::SetAttachment(Box::new(SetAttachment {
             sandbox: sandbox.id,
             provider: provider.id,
@@ -157,7 +151,6 @@ impl Operations {
         Ok(written.map(|is_changed, state| Attached {
             sandbox: state.sandboxes.get(&sandbox.id).cloned(),
             is_changed,
-            warnings,
             is_new: !sandbox.providers.contains(&provider.id),
         }))
     }
@@ -279,6 +272,7 @@ impl Operations {
             return Err(error::internal("a narrowable credential has a refresh"));
         };
 
+        let is_chosen = given.contains_key(BY);
         let (by, values) = parse_narrowing(&spec, given)?;
         let shrinks = spec.grant == Some(GrantEffect::Shrinks) && values.contains_key(SCOPE);
         if by == NarrowBy::Grant && (shrinks || refresh.shrinks()) {
@@ -308,6 +302,9 @@ impl Operations {
             let problem =
                 "is not possible: this issuer invalidates a token when it mints the next one";
             return Err(error::invalid_field("narrow", problem));
+        }
+        if narrowing.by == NarrowBy::Grant && !is_chosen {
+            check_grant_risk(&self.state(), &parent, &spec)?;
         }
         let key = parent.id.key.clone();
         Ok(Some(Narrowed { key, narrowing }))

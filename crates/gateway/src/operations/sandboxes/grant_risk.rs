@@ -1,10 +1,10 @@
-//! Warns when narrowing a token can damage the grant of its provider.
+//! Keeps the narrowing of a token from damaging the grant of its provider.
 //!
 //! One way to narrow a token is to refresh with fewer scopes. Some issuers then reduce the whole
 //! grant to those scopes.
 
-use evermint_core::attachment::{NarrowBy, Narrowed};
-use evermint_core::credential::Verdict;
+use evermint_core::attachment::{GrantEffect, NarrowBy, NarrowSpec, Narrowed};
+use evermint_core::credential::{Credential, Verdict};
 use evermint_core::derived;
 use evermint_core::id::{CredentialId, ProviderId};
 use evermint_core::provider::Provider;
@@ -15,63 +15,34 @@ use tokio::time::Instant;
 
 use crate::error::{self, Error};
 use crate::operations::Operations;
-use crate::operations::resources::Stored;
+
+/// Refuses to narrow with the refresh token of `parent`, for a request that has not chosen that way.
+/// It is allowed if the profile calls it safe, or if an earlier narrowing has taken the risk.
+pub(super) fn check_grant_risk(
+    state: &State,
+    parent: &Credential,
+    spec: &NarrowSpec,
+) -> Result<(), Error> {
+    let mut refresh = parent.refresh.iter();
+    let is_untried = refresh.any(|r| r.config.strategy.consumes_material() && r.narrowed.is_none())
+        && !derived::children(state, &parent.id).any(|child| child.borrows_tickets());
+    if !is_untried || spec.grant == Some(GrantEffect::Stays) {
+        return Ok(());
+    }
+
+    let other = if spec.by.contains(&NarrowBy::TokenExchange) {
+        "; `by=token-exchange` avoids the risk, if the issuer supports it"
+    } else {
+        ""
+    };
+    let problem = format!(
+        "would use the provider's refresh token, and some issuers then narrow the whole grant. If \
+         yours does not, add `by=grant`, as in --narrow by=grant{other}"
+    );
+    Err(error::invalid_field("narrow", &problem))
+}
 
 impl Operations {
-    /// Returns a warning if this is the first narrowing that uses a provider's refresh token, and
-    /// neither the profile nor an earlier narrowing tells how the issuer reacts. `before` is the
-    /// state without this narrowing.
-    pub(crate) fn narrowing_risk(
-        &self,
-        before: &State,
-        provider: ProviderId,
-        narrowed: Option<&Narrowed>,
-    ) -> Option<String> {
-        let parent = before
-            .credentials
-            .get(&consumed_credential(provider, narrowed?)?)?;
-        let provider = before.providers.get(&provider)?;
-        let is_known = parent.refresh.as_ref()?.narrowed.is_some()
-            || self
-                .profile_of(provider)?
-                .profile()
-                .spec_of(parent)?
-                .narrow
-                .grant
-                .is_some();
-        let is_first = !derived::children(before, &parent.id).any(|child| child.borrows_tickets());
-
-        (is_first && !is_known).then(|| {
-            format!(
-                "this narrowing uses the refresh token of provider {}: some issuers then narrow \
-                 the whole grant, and a lost response can invalidate the grant; `--narrow \
-                 by=token-exchange` avoids both risks if the issuer supports it",
-                provider.name
-            )
-        })
-    }
-
-    /// [`narrowing_risk`](Self::narrowing_risk) for all narrowings of a sandbox or a client.
-    pub(crate) fn narrowing_risks(&self, before: &State, object: &Stored<'_>) -> Vec<String> {
-        let risk = |provider, narrowed: &Option<_>| {
-            self.narrowing_risk(before, provider, narrowed.as_ref())
-        };
-        match object {
-            Stored::Sandbox(sandbox) => sandbox
-                .attachments
-                .iter()
-                .filter_map(|(id, a)| risk(*id, &a.narrowed))
-                .collect(),
-            Stored::Client(client) => client
-                .config
-                .credentials
-                .iter()
-                .filter_map(|b| risk(b.provider, &b.narrowed))
-                .collect(),
-            _ => Vec::new(),
-        }
-    }
-
     /// Fails if a narrowing turns out to have narrowed the provider's whole grant.
     pub(crate) async fn check_grant_is_whole(
         &self,

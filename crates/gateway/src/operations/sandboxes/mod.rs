@@ -5,7 +5,6 @@ pub(crate) mod calls;
 mod environment;
 mod grant_risk;
 mod ownership;
-pub(crate) mod rule_warnings;
 pub(crate) mod tokens;
 
 use std::sync::Arc;

@@ -47,6 +47,13 @@ pub(crate) fn decode(fields: &mut RequestValidator, given: v1::Attachment) -> Te
             "would have no effect with --access full; leave out one of them",
         );
     }
+    if rules.restrict_tools() && rules.allow.is_empty() && access.is_some_and(|l| !l.allows("POST"))
+    {
+        fields.problem(
+            "access",
+            "would refuse every MCP request, because each is a POST; add --allow 'POST /mcp/**', or leave out --access",
+        );
+    }
 
     Terms {
         attachment: Attachment {
@@ -75,6 +82,11 @@ fn decode_rules(
             Some(Rule::Tool(_)) if text.contains(':') => fields.problem(
                 format!("{field}[{i}]"),
                 "must be a tool's name without a provider; write ? for a colon in the name",
+            ),
+            // Claude Code shows a tool as `mcp__SERVER__TOOL`. The server knows only the last part.
+            Some(Rule::Tool(pattern)) if pattern.to_string().starts_with("mcp__") => fields.problem(
+                format!("{field}[{i}]"),
+                "would match no tool, because only MCP clients put mcp__SERVER__ before its name; leave that out",
             ),
             Some(Rule::Tool(pattern)) => tools.push(pattern),
             None => {}
@@ -116,7 +128,8 @@ pub(crate) fn encode(provider: String, attachment: &Attachment) -> v1::Attachmen
 pub(crate) fn narrow(narrowing: &Narrowing) -> BTreeMap<String, String> {
     let mut values = narrowing.values.clone();
     values.remove(SESSION_NAME);
-    if narrowing.by != NarrowBy::Grant && !values.contains_key(ACCESS_BOUNDARY) {
+    let is_choice = narrowing.by != NarrowBy::Grant || narrowing.strategy.consumes_material();
+    if is_choice && !values.contains_key(ACCESS_BOUNDARY) {
         values.insert(BY.to_owned(), narrowing.by.to_string());
     }
     values

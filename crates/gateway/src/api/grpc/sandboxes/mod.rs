@@ -19,7 +19,6 @@ use uuid::Uuid;
 
 use super::clients::identity;
 use super::{Services, encode, named, page, split_request, workspace_or_own};
-use crate::api::json::EmptyListWarning;
 use crate::error::Error;
 use crate::operations::sandboxes::Attachment;
 use crate::validate::RequestValidator;
@@ -173,7 +172,6 @@ impl Sandboxes for Services {
         &self,
         request: Request<v1::SetAttachmentRequest>,
     ) -> Result<Response<v1::SetAttachmentResponse>, Status> {
-        let warning = EmptyListWarning::for_request(&request);
         let (call, request) = split_request(request)?;
         let given = request.attachment.unwrap_or_default();
         let pair = decode_names(
@@ -198,7 +196,7 @@ impl Sandboxes for Services {
             changed: written.result.is_changed,
             position: written.position.0,
             attached: written.result.is_new,
-            warnings: written.result.warnings.into_iter().chain(warning).collect(),
+            warnings: Vec::new(),
         }))
     }
 
