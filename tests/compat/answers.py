@@ -27,7 +27,7 @@ provider profile update changed.yaml
 provider profile show ledger
 provider profile list
 provider create model --type openai --credential OPENAI_API_KEY=key --expires-at OPENAI_API_KEY=+9h
-provider update model --config note=a
+provider update model --config x-note=a
 provider create service --type generic-oauth2
 provider refresh configure service --credential-key SERVICE_TOKEN --strategy oauth2-client-credentials \
     --token-url {IDP}/token --scope read --material client_id=a --secret-material client_secret=b \

@@ -132,10 +132,10 @@ def two_google_identities(user: User) -> Found:
 
 @program
 def terminal_without_a_person(user: User) -> Found:
-    user.run_at_terminal("provider create p --type anthropic", typed_ahead="next command\n")
+    user.run_at_terminal("provider create p --type anthropic", typed_ahead="next-command\n")
     user.administer("sandbox create box --provider p")
     return {
-        "stores what was typed ahead": "next command" in user.administer("sandbox bundle box --reveal -o json"),
+        "stores what was typed ahead": "next-command" in user.administer("sandbox bundle box --reveal -o json"),
         "provider without a key": user.run_at_terminal("provider create q --type anthropic", seconds=5),
     }
 

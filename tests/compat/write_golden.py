@@ -146,7 +146,7 @@ def kill_during_a_mint(replicas: list[Replica], issuer: Issuer) -> Replica:
     # Lets the stores write what is pending.
     time.sleep(2)
     # The settings take a new log file beyond the limit below.
-    padding = " ".join(f"--config note{n}={'x' * 900}" for n in range(5))
+    padding = " ".join(f"--config x-note{n}={'x' * 900}" for n in range(5))
     owner.call(f"provider create late --type openai --credential OPENAI_API_KEY=late-key {padding}")
     # A journal file fits into this limit. Each write to the store fails.
     assert owner.process is not None

@@ -17,6 +17,8 @@ pub const GOOGLE_EXCHANGE_PATH: &str = "/google/token";
 
 /// Names the first source of Google's libraries.
 pub(crate) const GOOGLE_FILE: &str = "GOOGLE_APPLICATION_CREDENTIALS";
+/// The servers other than Google's that Claude Code accepts in that file.
+const CLAUDE_HOSTS: &str = "CLAUDE_CODE_GOOGLE_CREDENTIAL_HOSTS";
 /// Google's libraries differ in which of these names they read.
 const GOOGLE_METADATA: [&str; 3] = ["GCE_METADATA_HOST", "GCE_METADATA_IP", "GCE_METADATA_ROOT"];
 
@@ -78,6 +80,13 @@ fn outrank_google_login(
         account["project_id"] = project.as_str().into();
         variables.offer("GCLOUD_PROJECT", project);
     }
+
+    let hosts = match variables.inherited(CLAUDE_HOSTS) {
+        Some(users) => format!("{users},{agent}"),
+        None => agent.to_string(),
+    };
+    variables.set(CLAUDE_HOSTS, hosts);
+
     let name = format!("google-account-{}.json", agent.port());
     variables.set(
         GOOGLE_FILE,

@@ -9,6 +9,7 @@ use evermint_client::Snapshot;
 
 use crate::aws;
 use crate::env_file::EnvFile;
+use crate::rivals::rival_switches;
 use crate::variables::Variables;
 
 /// Is followed by a model in the variables with which Claude Code chooses a region per model.
@@ -21,6 +22,7 @@ const FURTHER: [(&str, &[&str]); 2] = [
         "VERTEX_AI_REGION",
         &[
             CLAUDE_REGIONS,
+            "CLAUDE_CODE_USE_VERTEX",
             "GOOGLE_GENAI_USE_VERTEXAI",
             "ANTHROPIC_VERTEX_BASE_URL",
             "GOOGLE_VERTEX_BASE_URL",
@@ -30,6 +32,7 @@ const FURTHER: [(&str, &[&str]); 2] = [
         aws::REGION,
         &[
             "AWS_ENDPOINT_URL",
+            "CLAUDE_CODE_USE_BEDROCK",
             "ANTHROPIC_BEDROCK_BASE_URL",
             "ANTHROPIC_SMALL_FAST_MODEL_AWS_REGION",
         ],
@@ -89,7 +92,8 @@ pub fn users_settings(
     snapshot: &Snapshot,
     mut variables: BTreeMap<String, String>,
 ) -> BTreeMap<String, String> {
-    variables.retain(|_, value| !value.is_empty());
+    let switches = rival_switches(snapshot);
+    variables.retain(|name, value| !value.is_empty() && !switches.contains(name));
     if is_setting(snapshot, aws::REGION) {
         aws::add_profile_settings(&mut variables);
     }

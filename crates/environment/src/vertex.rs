@@ -65,8 +65,8 @@ pub fn for_global_claude(region: &str) -> [(&'static str, &str); 2] {
     [(CLAUDE_REGION, "global"), ("GOOGLE_CLOUD_REGION", region)]
 }
 
-/// Leads Anthropic's clients to `global` if a route does and the user has chosen no region, because the
-/// profile's default region does not serve current Claude models.
+/// Leads Anthropic's clients to `global` if nobody has chosen a region, because the profile's default
+/// does not serve current Claude models.
 pub(crate) fn configure_claude_region(
     variables: &mut Variables,
     snapshot: &Snapshot,
@@ -77,7 +77,8 @@ pub(crate) fn configure_claude_region(
         && choices
             .get(snapshot, &of_provider.provider, CLAUDE_REGION)
             .is_none()
-        && snapshot.routes().any(|r| is_global_claude(r.base_url()))
+        && (snapshot.routes().any(|r| is_global_claude(r.base_url()))
+            || (snapshot.is_default_variable(CLAUDE_REGION) && of_provider.value == "us-central1"))
     {
         let [(for_claude, global), (for_google, region)] = for_global_claude(&of_provider.value);
         variables.set(for_claude, global);

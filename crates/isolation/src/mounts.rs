@@ -368,8 +368,14 @@ impl Mounts {
             let parent = at.parent().unwrap_or(at);
             let is_present = parent != at && self.shows(parent);
 
-            // The first two cases leave out what an enclosing mount already shows in the same way.
+            // The first three cases leave out what an enclosing mount already shows in the same way.
             match mount {
+                // Editors replace a file by renaming, which a mount would prevent.
+                Mount::Write(source)
+                    if source == at && at.is_file() && self.shows_writable(parent) =>
+                {
+                    continue;
+                }
                 Mount::Link(_) | Mount::Directory if is_present => continue,
                 Mount::Read(source)
                     if source == at && is_present && !self.shows_writable(parent) =>

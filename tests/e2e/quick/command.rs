@@ -136,38 +136,6 @@ async fn only_the_variables_of_an_api_with_a_route_are_set() {
 }
 
 #[tokio::test]
-async fn a_route_that_takes_the_calls_of_an_attached_key_is_reported() {
-    let key = |name: &str| token(name, "live", 1, None);
-    let cheap = || route("cheap", "https://router.example/v1", key("ROUTER_KEY"));
-    let own = v1::ResolvedRoute {
-        provider: "claude".to_owned(),
-        ..route("own", "https://api.example/v1", key("ANTHROPIC_API_KEY"))
-    };
-
-    for (routes, is_reported) in [
-        (vec![cheap()], true),
-        (vec![cheap(), own], false),
-        (Vec::new(), false),
-    ] {
-        let (gateway, state) = (Gateway::start().await, TempDir::new().unwrap());
-        let claude = credential("claude", "ANTHROPIC_API_KEY", key("ANTHROPIC_API_KEY"));
-        gateway.serve(bundle(1, routes, vec![claude]));
-
-        let (_, text) = shell(&gateway, state.path(), "true").await;
-        assert_eq!(
-            text.contains("so provider claude gets none of them"),
-            is_reported,
-            "{text}"
-        );
-        assert_eq!(
-            text.contains("inference set NAME --provider claude"),
-            is_reported,
-            "{text}"
-        );
-    }
-}
-
-#[tokio::test]
 async fn the_users_options_of_runtimes_stay() {
     let users = [
         ("NODE_OPTIONS", "--max-old-space-size=99"),
@@ -242,25 +210,19 @@ async fn an_agent_that_logs_everything_tells_no_secret() {
 }
 
 #[tokio::test]
-async fn a_response_with_the_live_token_is_in_the_log_without_the_token() {
+async fn an_echoed_token_reaches_neither_the_program_nor_the_log() {
     let (gateway, _api, state) = start().await;
     let script = r#"curl -sS "$OPENAI_BASE_URL/chat/completions" -H 'x-test: echo' -d '{}'"#;
-    for (option, reaches_program) in [
-        ("--echoed-tokens=report", true),
+    for (option, is_complete) in [
+        ("--echoed-tokens=replace", true),
         ("--echoed-tokens=block", false),
     ] {
         let mut agent = agent(&gateway, state.path(), &[option], &["sh", "-c", script]);
         let output = within("the command ends", agent.output()).await.unwrap();
         let log = String::from_utf8(output.stderr).unwrap();
         let answer = String::from_utf8(output.stdout).unwrap();
-        assert_eq!(output.status.success(), reaches_program, "{log}");
-        assert_eq!(answer.contains("live-secret"), reaches_program, "{answer}");
-        let warning = log
-            .lines()
-            .find(|line| line.contains("contains the live token"));
-        let warning = warning.unwrap_or_else(|| panic!("no warning in {log}"));
-        assert!(warning.contains("credential=\"API_TOKEN\""), "{warning}");
-        assert!(warning.contains("host=\"127.0.0.1\""), "{warning}");
+        assert_eq!(output.status.success(), is_complete, "{log}");
+        assert!(!answer.contains("live-secret"), "{answer}");
         assert!(!log.contains("live-secret"), "{log}");
     }
 }

@@ -139,8 +139,8 @@ async fn send(
 pub(super) fn without_placeholder(endpoint: &ProxyTarget) -> ErrorResponse {
     let text = format!(
         "the call was not sent to {}, because it has no placeholder, and Evermint has chosen that \
-         gateway for the program; use the key in the provider's variable, or give the client the \
-         gateway's own URL together with its own key",
+         gateway for the program; use the key in the provider's variable, give the client the \
+         gateway's own URL together with its own key, or set a route for a dummy key",
         endpoint.host
     );
     ErrorResponse::new(StatusCode::FORBIDDEN, "foreign-credential", text)

@@ -282,7 +282,7 @@ async fn a_websocket_with_default_credentials_cannot_leave_the_providers_region(
         (
             "us-central1",
             &sandbox.placeholder("VERTEX_AI_TOKEN"),
-            "rule-refused",
+            "other-region",
         ),
     ] {
         let url = format!(

@@ -227,7 +227,12 @@ async fn a_large_response_passes_whole_although_its_status_may_be_a_refusal() {
 
 #[tokio::test]
 async fn only_the_token_field_of_a_body_gets_the_token() {
-    let world = World::start(Config::default(), mirror).await;
+    // The agent would replace an exact echo.
+    let world = World::start(Config::default(), |request: Request<Incoming>| async {
+        let body = text(request.into_body()).await;
+        response(200, &[], full(body.replace(&live(2), "LIVE")))
+    })
+    .await;
     world.serve(of_profile(&world, "slack", 2)).await;
     let placeholder = world.placeholder("API_TOKEN");
     let escaped = placeholder.replace(':', "%3A");
@@ -251,7 +256,7 @@ async fn only_the_token_field_of_a_body_gets_the_token() {
         let request = world.request("POST", "/").header("content-type", media);
         let request = request.body(full(body.replace("FIELD", "TEXT").replace("TEXT", sent)));
         let answer = world.send(Link::Http1, request.unwrap()).await;
-        let expected = body.replace("TEXT", sent).replace("FIELD", &live(2));
+        let expected = body.replace("TEXT", sent).replace("FIELD", "LIVE");
         assert_eq!(text(answer.into_body()).await, expected);
     }
 }

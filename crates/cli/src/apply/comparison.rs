@@ -191,7 +191,7 @@ fn group_by_provider<'f>(
         parts: BTreeMap::new(),
     };
     let routes = sender.routes_by_provider();
-    for (&name, _) in plan.iter().filter(|(_, result)| is_change(result)) {
+    for name in sender.to_send(plan) {
         let workspace = &name.workspace;
         match name.kind {
             Kind::PlatformProfile => {

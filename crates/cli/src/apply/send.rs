@@ -154,6 +154,17 @@ impl<'f> Sender<'f> {
         routes
     }
 
+    /// The objects that change, and the providers of the routes among them, whose keys decide where
+    /// a route may lead.
+    pub(super) fn to_send(&self, plan: &Results<'f>) -> Vec<&'f ObjectName> {
+        let routes = self.routes_by_provider();
+        let changes = |name: &ObjectName| plan.get(name).is_some_and(is_change);
+        let is_needed = |name: &&ObjectName| {
+            changes(name) || routes.get(name).into_iter().flatten().any(|r| changes(r))
+        };
+        plan.keys().copied().filter(is_needed).collect()
+    }
+
     /// The new or changed profiles that the objects of a workspace may use.
     pub(super) fn changed_profiles(
         workspace: &str,
@@ -190,12 +201,8 @@ impl<'f> Sender<'f> {
         plan: &Results<'f>,
         mut done: impl FnMut(&'f ObjectName, v1::ResourceResult),
     ) -> Result<()> {
-        let mut pending: Vec<_> = plan
-            .iter()
-            .filter(|(_, r)| is_change(r))
-            .map(|(name, _)| *name)
-            .rev()
-            .collect();
+        let mut pending = self.to_send(plan);
+        pending.reverse();
         let (total, mut line) = (pending.len(), ProgressLine::default());
         let routes = self.routes_by_provider();
         let replaced = Self::replaced_keys(plan);

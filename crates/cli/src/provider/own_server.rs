@@ -98,6 +98,7 @@ const CONVENTIONS: &[Convention] = &[
 #[rustfmt::skip]
 const GENERAL: &[Convention] = &[
     Convention { keys: BEDROCK_KEYS, servers: &["AWS_ENDPOINT_URL"], form: Form::Gateway(AWS) },
+    Convention { keys: GITHUB_KEYS, servers: &["GH_HOST"], form: Form::Host(GITHUB_HOST, GITHUB) },
     Convention { keys: GEMINI_KEYS, servers: &["GOOGLE_VERTEX_BASE_URL"], form: Form::ServerOfKey(&["googleapis.com"]) },
 ];
 
@@ -202,6 +203,11 @@ pub(super) fn of_variables(
     if own.is_empty()
         && let Some((variable, Some(server))) = general.find(|(_, at)| at.iter().any(is_open))
     {
+        // gh sends the same variables to GHE.com, but has others for an Enterprise Server.
+        if server.value.ends_with(".ghe.com") {
+            return Ok(Some(server));
+        }
+
         let OwnServer { key, setting, .. } = &server;
         let option = format!("--config {setting}=\"${variable}\"");
         let step = match given {
@@ -216,15 +222,7 @@ pub(super) fn of_variables(
             ),
         ));
     }
-
-    // gh uses these variables for GHE.com too, but has others for an Enterprise Server.
-    let has_github_key = GITHUB_KEYS
-        .iter()
-        .any(|key| found.values.contains_key(*key));
-    Ok(by_convention.or_else(|| {
-        let host = machine.variable("GH_HOST").filter(|_| has_github_key)?;
-        github_server(profile, &host, "GH_HOST").filter(|server| server.value.ends_with(".ghe.com"))
-    }))
+    Ok(by_convention)
 }
 
 /// The place to which a provider sends a key from the environment, if that is not the vendor, and the

@@ -236,6 +236,8 @@ mod tests {
                     "destinations": ["aiplatform.googleapis.com:443"],
                     "route_only_destinations": [],
                     "refusal": null,
+                    "destination_doubt": "",
+                    "withheld": false,
                 }],
                 "version": 3,
                 "created_at": "2026-07-15T23:00:00.000Z",

@@ -135,6 +135,21 @@ impl AttachmentArgs {
                 providers.join(", ")
             )));
         }
+
+        // It would leave a model's provider without any call.
+        let mut tools = self.allow_tool.iter().chain(&self.deny_tool);
+        if providers.len() > 1
+            && let Some(Scoped { value, .. }) = tools.find(|tool| tool.provider.is_none())
+        {
+            let rule = Rule::Tool(value.clone()).to_string();
+            let tool = rule.trim_start_matches("TOOL ");
+            let forms = providers.iter().map(|name| format!("'{name}:{tool}'"));
+            return Err(usage(format!(
+                "with several providers, a rule for tools has to name its own; write {}",
+                Vec::from_iter(forms).join(" or ")
+            )));
+        }
+
         // A file may be a pipe, which can be read only once.
         let mut reader = ValueReader::default();
         let common = self.given_for(None, &mut reader)?;
@@ -233,18 +248,19 @@ pub(crate) fn merged(
         _ => {}
     }
 
-    let keep = |rules: &mut Vec<String>, stored: Vec<String>| {
-        let given = Vec::from_iter(rules.iter().map(is_for_tool));
-        rules.extend(
-            stored
-                .into_iter()
-                .filter(|rule| !given.contains(&is_for_tool(rule))),
-        );
-    };
-    let mut stored_rules = stored.rules;
-    stored_rules.retain(|rule| !has_level || is_for_tool(rule));
-    keep(&mut new.rules, stored_rules);
-    keep(&mut new.deny_rules, stored.deny_rules);
+    // An option replaces the allow rules of its kind. Deny rules add up.
+    let given = Vec::from_iter(new.rules.iter().map(is_for_tool));
+    for rule in stored.rules {
+        let is_tool = is_for_tool(&rule);
+        if !given.contains(&is_tool) && (is_tool || !has_level) {
+            new.rules.push(rule);
+        }
+    }
+    for rule in stored.deny_rules {
+        if !new.deny_rules.contains(&rule) {
+            new.deny_rules.push(rule);
+        }
+    }
     Ok(new)
 }
 
@@ -290,7 +306,10 @@ mod tests {
 
     #[test]
     fn a_further_command_keeps_what_it_does_not_mention() {
-        let of = |line: &str| terms(&Vec::from_iter(line.split(','))).unwrap().remove(0);
+        let of = |line: &str| {
+            let line = line.replace("-tool=", "-tool=model:");
+            terms(&Vec::from_iter(line.split(','))).unwrap().remove(0)
+        };
         for (first, second, expected) in [
             (
                 "--access=read-only",
@@ -305,7 +324,7 @@ mod tests {
             (
                 "--deny=* /a,--deny-tool=rm",
                 "--deny=* /b",
-                Some("--deny=* /b,--deny-tool=rm"),
+                Some("--deny=* /a,--deny=* /b,--deny-tool=rm"),
             ),
             (
                 "--allow-tool=get",
@@ -354,6 +373,7 @@ mod tests {
     #[test]
     fn an_option_that_would_have_no_effect_is_refused() {
         assert!(terms(&["--access=github:read-only"]).is_err());
+        assert!(terms(&["--deny-tool=delete_file"]).is_err());
         assert!(terms(&["--access=gh:read-only", "--access=gh:full"]).is_err());
     }
 }

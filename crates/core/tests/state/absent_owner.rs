@@ -176,7 +176,12 @@ fn an_issuers_minimum_age_comes_before_the_wait() {
 fn the_retry_leaves_time_for_an_outage_of_the_issuer() {
     for (lifetime, is_lost, expected) in [(3_600, false, 300), (3_600, true, 300), (600, true, 150)]
     {
-        let mut w = cluster();
+        // From that level on, a lost response is retried within seconds.
+        let mut w = if is_lost {
+            with_three_replicas(World::before(Feature::PromptRetries, STRICT))
+        } else {
+            cluster()
+        };
         mint(&mut w, lifetime);
         w.now = due(&w);
         w.done(w.claim(2));

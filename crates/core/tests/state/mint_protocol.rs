@@ -322,7 +322,7 @@ fn a_grace_counts_from_the_first_mint_that_may_have_spent_the_token() {
         w.done(w.fail(1, FailureClass::Unclear));
         w.wait(50_000);
         w.done(w.claim(2));
-        w.done(w.fail(2, FailureClass::Unclear));
+        w.done(w.expire(2));
         let first = |w: &World| w.token().refresh.as_ref().unwrap().lost.clone();
         assert_eq!(first(&w).map(|lost| lost.ticket), Some(TicketId(1)));
         w.wait(too_late);

@@ -240,7 +240,7 @@ async fn files_as_people_save_them_give_the_same_result() {
     env.write("key.txt", "sk-1");
     env.write("e.yaml", STATIC);
     assert_eq!(
-        changes(&env, &["apply", "-f", "e.yaml"]),
+        changes(&env, &["apply", "-f", "e.yaml", "--set=s"]),
         ["create provider 007"]
     );
     let anchored = "providers:\n  - <<: &base {type: &type openai, allow_long_lived: True}\n    type: *type\n    name: '007'\n    \
@@ -252,7 +252,7 @@ async fn files_as_people_save_them_give_the_same_result() {
     ] {
         env.write("e.yaml", &text);
         assert!(
-            changes(&env, &["diff", "-f", "e.yaml", "--prune"]).is_empty(),
+            changes(&env, &["diff", "-f", "e.yaml", "--set=s", "--prune"]).is_empty(),
             "{text}"
         );
     }
@@ -261,8 +261,8 @@ async fn files_as_people_save_them_give_the_same_result() {
         .flat_map(u16::to_le_bytes)
         .collect();
     std::fs::write(env.path().join("e.yaml"), utf16).unwrap();
-    assert!(changes(&env, &["diff", "-f", "e.yaml", "--prune"]).is_empty());
-    let piped = run_with_input(&mut env.command(&["diff", "-f", "-"]), STATIC);
+    assert!(changes(&env, &["diff", "-f", "e.yaml", "--set=s", "--prune"]).is_empty());
+    let piped = run_with_input(&mut env.command(&["diff", "-f", "-", "--set=s"]), STATIC);
     assert_eq!(piped.code, Some(0), "{piped:#?}");
     let schema: Value = serde_json::from_str(&env.run_ok(&["apply", "--schema"]).out).unwrap();
     assert_eq!(
@@ -273,7 +273,7 @@ async fn files_as_people_save_them_give_the_same_result() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn prune_deletes_only_what_the_same_files_created_and_asks_for_a_grant() {
+async fn prune_deletes_only_what_the_same_set_has_created_and_asks_for_a_grant() {
     let env = TestEnv::start().await;
     let (_, text) = with_grant(&env);
     env.write("key.txt", "sk-1");
@@ -287,12 +287,14 @@ async fn prune_deletes_only_what_the_same_files_created_and_asks_for_a_grant() {
         plain("far")
     );
     env.write("e.yaml", &all);
-    env.run_ok(&["apply", "-f", "e.yaml"]);
+    env.run_ok(&["apply", "-f", "e.yaml", "--set=s"]);
     env.run_ok(&["sandbox", "create", "manual", "--provider=007"]);
 
     env.write("e.yaml", "providers: []\n");
     assert!(changes(&env, &["apply", "-f", "e.yaml"]).is_empty());
-    let prune = ["apply", "-f", "./e.yaml", "--prune"];
+    let unnamed = ["apply", "-f", "e.yaml", "--prune"];
+    refused(&env.run(&unnamed), &["--prune needs a named set"]);
+    let prune = ["apply", "-f", "./e.yaml", "--set=s", "--prune"];
     refused(&env.run(&prune), &["sandbox manual uses provider 007"]);
     env.run_ok(&["sandbox", "delete", "manual"]);
     refused(&env.run(&prune), &["the grant of provider crm", "--yes"]);

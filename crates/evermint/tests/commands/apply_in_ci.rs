@@ -115,7 +115,7 @@ webhooks: [{{name: w, url: '{url}/events?key=canary', secret_file: whsec.txt}}]"
 #[tokio::test(flavor = "multi_thread")]
 async fn a_grant_follows_a_rename_and_its_token_is_refused_everywhere_else() {
     let env = TestEnv::start().await;
-    let text = with_grant(&env).1 + "sandboxes: [{name: s, providers: [crm]}]\n";
+    let text = with_grant(&env).1 + "sandboxes: [{name: s, providers: [crm]}]\nset: team\n";
     ends(&run(&env, "apply --wait", &text), 0, "2 created");
     let renamed = text.replace("crm", "sales");
     let elsewhere = run(&env, "apply --workspace=other", &renamed);
@@ -147,7 +147,7 @@ async fn a_grant_follows_a_rename_and_its_token_is_refused_everywhere_else() {
     );
 
     ends(
-        &run(&env, "apply --prune --yes", "providers: []"),
+        &run(&env, "apply --set=team --prune --yes", "providers: []"),
         0,
         "2 deleted",
     );

@@ -462,14 +462,14 @@ async fn a_conflict_names_both_values_and_flags_settle_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_token_follows_the_gateway_flag_with_a_warning_while_its_own_gateway_is_down() {
+async fn a_token_does_not_follow_the_gateway_flag_while_its_own_gateway_is_down() {
     let env = TestEnv::start().await;
     let mut command = env.command(&["sandbox", "list", "--gateway", &env.url]);
     // Port 1 on loopback has no listener.
     let listed = run_with_input(command.env("EVERMINT_GATEWAY", "http://127.0.0.1:1"), "");
 
     assert!(
-        listed.code == Some(0) && listed.err.contains("sent there anyway"),
+        listed.code == Some(1) && listed.err.contains("list all replicas in EVERMINT_GATEWAY"),
         "{listed:#?}"
     );
     env.stop().await;

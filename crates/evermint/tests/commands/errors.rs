@@ -15,6 +15,7 @@ async fn every_wrong_field_has_a_line_of_its_own() {
         "--strategy=oauth2-client-credentials",
         "--token-url=ftp://nowhere",
         "--material=client_idd=x",
+        "--yes",
     ]);
     assert_eq!(refused.code, Some(1), "{refused:#?}");
     let line = |start: &str| {

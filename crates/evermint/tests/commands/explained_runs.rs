@@ -215,10 +215,10 @@ async fn a_failed_run_ends_with_what_the_agent_has_seen() {
 async fn the_option_that_a_failed_run_names_allows_the_refused_call() {
     let crm = Crm::start().await;
     let call = r#"{"jsonrpc":"2.0","id":1,"method":"tools/call","params":{"name":"send"}}"#;
-    let script = format!("{CURL} {WITH_KEY} --json '{call}' $API/201");
+    let script = format!("{CURL} {WITH_KEY} -H 'x-status: 201' --json '{call}' $API/mcp");
 
     for (rule, option, value) in [
-        ("--access=read-only", "--allow", "crm:POST /201"),
+        ("--access=read-only", "--allow", "crm:POST /mcp"),
         ("--allow-tool=read_*", "--allow-tool", "crm:send"),
     ] {
         let refused = crm.run(&["--provider=crm", rule], &script);
@@ -452,23 +452,6 @@ async fn the_rule_that_would_allow_graphql_comes_with_a_caution() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn verbose_names_ssh_remotes_only_beside_a_token_for_git() {
-    let crm = Crm::start().await;
-    let create = "provider create hub --type=github --credential=GITHUB_TOKEN=made-up";
-    crm.env.cli().run(create).succeeds();
-
-    for (options, is_named) in [
-        (&["--provider=hub", "-v"][..], true),
-        (&["--provider=hub"], false),
-        (&["--provider=crm", "-v"], false),
-    ] {
-        let ran = crm.run(options, "exit 128");
-        assert_eq!(ran.err.contains("not with SSH"), is_named, "{}", ran.err);
-    }
-    crm.env.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn verbose_names_a_provider_of_models_that_has_no_route() {
     let crm = Crm::start().await;
     let is_named = || {
@@ -586,29 +569,6 @@ async fn a_base_url_that_the_program_does_not_get_is_named_only_if_it_may_matter
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn verbose_suggests_isolate_if_a_failed_run_left_a_provider_for_azure_unused() {
-    let crm = Crm::start().await;
-    for line in [
-        "sandbox create search",
-        "sandbox attach search crm --variable=CRM_KEY=AZURE_SEARCH_TOKEN",
-    ] {
-        crm.env.cli().run(line).succeeds();
-    }
-
-    let used = format!(r#"{CURL} -H "authorization: Bearer $AZURE_SEARCH_TOKEN" $API/200; exit 1"#);
-    for (script, is_suggested) in [("exit 1", true), ("true", false), (&used, false)] {
-        let ran = crm.run(&["--sandbox=search", "-v"], script);
-        assert_eq!(
-            ran.err.contains("add --isolate"),
-            is_suggested,
-            "{script}\n{}",
-            ran.err
-        );
-    }
-    crm.env.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn a_stored_provider_is_suggested_only_for_a_last_call_that_may_have_needed_it() {
     let crm = Crm::start().await;
     crm.env.run_ok(&["sandbox", "create", "empty"]);
@@ -682,26 +642,6 @@ async fn a_removed_credential_is_named_only_if_the_api_has_then_refused_the_call
                 .iter()
                 .all(|line| line.contains("the agent removed a credential"))
         );
-    }
-    crm.env.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_run_warns_only_of_a_real_secret_that_its_program_inherits() {
-    let crm = Crm::start().await;
-    for (name, value, is_named) in [
-        ("CRM_SDK_KEY", LIVE_KEY, true),
-        ("CRM_SDK_KEY", "another-key", false),
-        ("CRM_KEY", LIVE_KEY, false),
-    ] {
-        let cli = crm.env.cli().with(name, value);
-        let ran = cli.run("agent run --provider=crm -- true").succeeds();
-        assert_eq!(
-            ran.err.contains(&format!("{name}=$CRM_KEY")),
-            is_named,
-            "{ran:#?}"
-        );
-        assert!(!ran.err.contains(value));
     }
     crm.env.stop().await;
 }

@@ -28,7 +28,7 @@ fn save_on_windows(path: &Path) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replica_and_its_clients_read_files_from_windows_and_from_openssl() {
-    let env = TestEnv::start_with(
+    let mut env = TestEnv::start_with(
         Some("an-admin-token-that-is-long-enough"),
         |dir, settings| {
             // Self-signed with CA:TRUE, in DER.
@@ -49,7 +49,8 @@ async fn a_replica_and_its_clients_read_files_from_windows_and_from_openssl() {
         },
     )
     .await;
-    let gateway = format!("--gateway={}", env.url.replace("http:", "https:"));
+    env.url = env.url.replace("http:", "https:");
+    let gateway = format!("--gateway={}", env.url);
     let with = |line: &'static str| {
         let tls = [gateway.as_str(), "--tls-ca=ca.pem"];
         line.split(' ').chain(tls).collect::<Vec<_>>()

@@ -22,46 +22,17 @@ async fn a_script_that_forgets_the_key_of_its_type_gets_a_warning() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_update_under_the_other_name_of_a_credential_points_out_the_old_value() {
-    let env = TestEnv::start().await;
-    env.write("key", "made-up");
-    env.run_ok(&[
-        "provider",
-        "create",
-        "hub",
-        "--type=github",
-        "--credential=GH_TOKEN=@key",
-    ]);
-
-    let same = env.run_ok(&["provider", "update", "hub", "--credential=GH_TOKEN=@key"]);
-    assert!(!same.err.contains("warning"), "{same:#?}");
-    let other = env.run_ok(&[
-        "provider",
-        "update",
-        "hub",
-        "--credential=GITHUB_TOKEN=@key",
-    ]);
-    assert!(
-        other
-            .err
-            .contains("provider update hub --remove-credential GH_TOKEN"),
-        "{other:#?}"
-    );
-    env.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_file_in_the_home_directory_is_read_and_a_path_without_its_at_sign_is_pointed_out() {
+async fn a_file_in_the_home_directory_is_read_and_a_path_without_its_at_sign_is_refused() {
     let env = TestEnv::start().await;
     env.write("key.txt", "made-up");
-    for (name, value, is_warned) in [("a", "@~/key.txt", false), ("b", "key.txt", true)] {
+    for (name, value, code) in [("a", "@~/key.txt", 0), ("b", "key.txt", 2)] {
         let credential = format!("--credential=OPENAI_API_KEY={value}");
         let mut command = env.command(&["provider", "create", name, "--type=openai", &credential]);
         let created = run_with_input(command.env("HOME", env.path()), "");
 
-        assert_eq!(created.code, Some(0), "{created:#?}");
-        let has_warning = created.err.contains("looks like the name of a file");
-        assert_eq!(has_warning, is_warned, "{created:#?}");
+        assert_eq!(created.code, Some(code), "{created:#?}");
+        let names_remedy = created.err.contains("OPENAI_API_KEY=@FILE");
+        assert_eq!(names_remedy, code != 0, "{created:#?}");
     }
     env.stop().await;
 }

@@ -46,7 +46,7 @@ impl TestCa {
 async fn an_operator_is_known_by_a_certificate() {
     let (ours, theirs) = (TestCa::new(), TestCa::new());
     let tls = Path::new(env!("CARGO_MANIFEST_DIR")).join("../gateway/tests/tls");
-    let env = TestEnv::start_without_auth(|dir, settings| {
+    let mut env = TestEnv::start_without_auth(|dir, settings| {
         let ca = dir.join("operators-ca.pem");
         std::fs::write(&ca, &ours.pem).unwrap();
         ours.sign(dir, "alice");
@@ -62,8 +62,8 @@ async fn an_operator_is_known_by_a_certificate() {
     })
     .await;
     let ca = format!("--tls-ca={}", tls.join("server.pem").display());
-    let port = env.url.rsplit(':').next().unwrap();
-    let gateway = format!("--gateway=https://localhost:{port}");
+    env.url = env.url.replace("http://127.0.0.1", "https://localhost");
+    let gateway = format!("--gateway={}", env.url);
     let list = |caller: &[&str]| -> CommandResult {
         let args = [&["provider", "list", &ca, &gateway][..], caller].concat();
         run_with_input(&mut env.command(&args), "")

@@ -72,7 +72,7 @@ async fn a_misnamed_role_never_falls_back_to_the_host() {
             &format!("provider create aws --type=aws --identity=host {option}={ROLE}"),
         );
         assert!(
-            said.contains("the host's own identity; use AWS_ROLE_ARN"),
+            said.contains("is no setting of the type aws") || said.contains("is no credential"),
             "{said}"
         );
     }

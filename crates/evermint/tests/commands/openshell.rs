@@ -32,7 +32,7 @@ endpoints:
   - {host: api.github.com, port: 443, path: /graphql, protocol: graphql, access: read-only, enforcement: enforce}
 binaries: [/usr/bin/gh]
 ",
-        &["is not enforced for the protocol graphql", "binaries is not enforced"],
+        &["binaries is not enforced"],
     ),
     (
         "\

@@ -13,7 +13,8 @@ async fn start_api(env: &TestEnv, key: &str) -> String {
         let sent = headers
             .get("authorization")
             .or(headers.get("private-token"));
-        format!("received {sent:?}")
+        // The agent would replace an exact echo.
+        format!("received {sent:?}").replace("companys", "the company's")
     };
     let port = serve(Router::new().fallback(respond)).await.port();
 
@@ -67,7 +68,7 @@ async fn a_programs_own_token_reaches_a_server_only_if_the_user_has_named_it() {
         }
         let own = r#"received Some("Bearer own")"#;
         let passed = [
-            r#"received Some("Bearer companys")"#,
+            r#"received Some("Bearer the company's")"#,
             "received None",
             own,
             own,

@@ -14,6 +14,8 @@ async fn a_text_replaces_a_key_for_a_header_only_if_its_key_is_evident() {
         ("sk-plain\r\n\n", Ok("sk-plain")),
         ("\"sk-quoted\"\n", Ok("sk-quoted")),
         ("export OPENAI_API_KEY='sk-line'\n", Ok("sk-line")),
+        ("OPENAI_API_KEY='sk-work' # work\n", Ok("sk-work")),
+        ("sv=2022-11-02&sig=QUJD", Ok("sv=2022-11-02&sig=QUJD")),
         ("QUJDREVGRw==", Ok("QUJDREVGRw==")),
         (
             "sk-made-up\nurl: platform.openai.com\n",

@@ -540,7 +540,7 @@ async fn watsonx_answers_without_a_model_gateway_and_with_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_check_makes_one_call_and_its_failure_is_a_warning() {
+async fn the_check_makes_one_call_and_only_a_refusal_restores_the_old_route() {
     let operator = Operator::start().await;
     operator.env.write("wrong", "a-wrong-secret");
     operator.run(&format!(
@@ -561,25 +561,30 @@ async fn the_check_makes_one_call_and_its_failure_is_a_warning() {
         assert!(done.out.contains("answered 200"), "{done:#?}");
         assert_eq!(operator.apis.calls().len(), 1, "{options}");
     }
-    operator.apis.block("two.openai.azure.com");
-    for (options, words, calls) in [
-        (
-            "vertex --model claude-typo",
-            "answered 404: /v1/projects/",
-            1,
-        ),
+    for (options, words) in [
+        ("vertex --model claude-typo", "answered 404: /v1/projects/"),
         (
             "wrong --model m",
-            "401: Incorrect API key provided: [2J[token]\n",
-            1,
+            "401: Incorrect API key provided: [2J[token]",
         ),
-        ("azure --model m", "two.openai.azure.com: cannot connect", 0),
-        ("azure --model gpt-realtime", "was not made", 0),
+    ] {
+        let done = set(&format!(
+            "{options} || echo exit $?; evermint inference get"
+        ));
+        assert!(done.err.contains(words), "{done:#?}");
+        let (_, stored) = done.out.split_once("exit 1").unwrap();
+        assert!(stored.contains("ibm/granite-4-h-small"), "{done:#?}");
+        assert_eq!(operator.apis.calls().len(), 1, "{options}");
+    }
+    operator.apis.block("two.openai.azure.com");
+    for (options, words) in [
+        ("azure --model m", "two.openai.azure.com: cannot connect"),
+        ("azure --model gpt-realtime", "was not made"),
     ] {
         let done = set(&format!("{options} -o json"));
         let is_warned = done.err.contains("warning: route inference.local is set");
         assert!(is_warned && done.err.contains(words), "{done:#?}");
-        assert_eq!(operator.apis.calls().len(), calls, "{options}");
+        assert!(operator.apis.calls().is_empty(), "{options}");
         let answer: Value = serde_json::from_str(&done.out).unwrap();
         assert!(options.ends_with(answer["route"]["model"].as_str().unwrap()));
     }

@@ -257,7 +257,6 @@ async fn a_reader_that_would_ignore_rules_gets_no_token() {
         "--access=readonly",
         "--deny=DELTE /a",
         "--allow=GET /a/../b",
-        "--variable=CRM_KEY=KEY",
         "--deny=TOOL crm:read_secrets",
     ] {
         assert_ne!(
@@ -268,6 +267,8 @@ async fn a_reader_that_would_ignore_rules_gets_no_token() {
     }
     env.run_ok(&["sandbox", "attach", "box", "crm"]);
     assert_eq!(sandboxes(&env), before);
+    env.run_ok(&["sandbox", "attach", "box", "crm", "--deny=PUT /a"]);
+    assert_eq!(is_served().await, [false; 2]);
     env.run_ok(&["sandbox", "attach", "box", "crm", "--access=full"]);
     assert_eq!(is_served().await, [true; 2]);
 
@@ -343,7 +344,7 @@ async fn a_protection_that_is_not_enforced_gives_a_warning() {
         ("access: read-only, enforcement: audit", "enforcement"),
         ("enforcement: enforce", "enforcement"),
         ("access: readonly", "access"),
-        ("protocol: graphql, access: read-only", "access"),
+        ("protocol: graphql, access: read-only", ""),
         (
             "protocol: mcp, rules: [{allow: {method: tools/call, tool: search}}]",
             "",

@@ -29,8 +29,8 @@ async fn a_value_is_read_from_a_file_standard_input_the_environment_or_the_line(
         "provider",
         "update",
         "api",
-        "--credential=E=plain-e",
-        "--credential=F=plain-f",
+        "--add-credential=E=plain-e",
+        "--add-credential=F=plain-f",
     ];
     let warned = env.run_ok(&plain);
     assert_eq!(warned.err.matches("warning").count(), 1, "{warned:?}");

@@ -7,6 +7,8 @@
 //! gateway that it calls. It is refused if that is not evident. A *declared* route comes from a file
 //! of `evermint apply`.
 
+use std::collections::BTreeSet;
+
 use evermint_core::command::{Command, Kind, Refusal, SetRoute};
 use evermint_core::destinations::{
     Choice, Draft, ForeignHost, NoChoice, ProviderDestinations, Supplied,
@@ -38,6 +40,8 @@ pub(crate) struct NewRoute {
     pub(crate) upstream: RouteUpstream,
     /// Whether it comes from a file, so that it is not written if it matches the stored route.
     pub(crate) is_declared: bool,
+    /// The credentials whose values or sources the same files have.
+    pub(crate) given: BTreeSet<CredentialKey>,
 }
 
 /// A route that has passed all checks.

@@ -80,7 +80,11 @@ impl Operations {
         let replaced = state.routes.get(&key).cloned();
 
         let draft = Draft::in_state(&state, self.catalog(), provider);
-        let planned = new.plan(&draft, &Supplied::default(), &self.ports.http_networks)?;
+        let supplied = Supplied {
+            given: new.given.clone(),
+            ..Supplied::default()
+        };
+        let planned = new.plan(&draft, &supplied, &self.ports.http_networks)?;
         let mut moves = Moves::default();
         let mut position = state.meta.position;
         if let Some(route) = planned.route {

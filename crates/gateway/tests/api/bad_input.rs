@@ -241,7 +241,7 @@ async fn a_bad_change_of_a_provider_is_refused_as_a_whole() {
         (
             "the end of a value that is not there",
             v1::UpdateProviderRequest {
-                config: strings(&[("x", "1")]),
+                config: strings(&[("x-a", "1")]),
                 expires_at_ms: BTreeMap::from([("NOWHERE".to_owned(), 1)]),
                 ..Default::default()
             },
@@ -251,7 +251,7 @@ async fn a_bad_change_of_a_provider_is_refused_as_a_whole() {
         (
             "a stale version",
             v1::UpdateProviderRequest {
-                config: strings(&[("x", "1")]),
+                config: strings(&[("x-a", "1")]),
                 expected_version: Some(7),
                 ..Default::default()
             },
@@ -261,6 +261,7 @@ async fn a_bad_change_of_a_provider_is_refused_as_a_whole() {
         (
             "more credentials than fit",
             v1::UpdateProviderRequest {
+                extra_credentials: (0..32).map(|i| format!("K{i}")).collect(),
                 credentials: (0..32)
                     .map(|i| {
                         let value = v1::StaticCredential {

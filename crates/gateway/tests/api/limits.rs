@@ -596,6 +596,7 @@ async fn a_workspace_holds_so_much_and_others_hold_theirs() {
         workspace: "a".to_owned(),
         name: "one".to_owned(),
         credentials: credentials(&[("E", "1")]),
+        extra_credentials: vec!["E".to_owned()],
         ..Default::default()
     };
     full(
@@ -608,6 +609,7 @@ async fn a_workspace_holds_so_much_and_others_hold_theirs() {
     // A changed value needs no additional quota.
     let same = v1::UpdateProviderRequest {
         credentials: credentials(&[("A", "3")]),
+        extra_credentials: Vec::new(),
         ..update
     };
     harness.providers().update_provider(same).await.unwrap();

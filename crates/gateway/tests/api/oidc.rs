@@ -456,6 +456,7 @@ async fn every_way_of_adding_a_destination_needs_the_scope_for_live_tokens() {
             provider: "corp".to_owned(),
             model: "m".to_owned(),
             url: URL.to_owned(),
+            credential_key: "OPENAI_API_KEY".to_owned(),
             ..Default::default()
         };
         let outcomes = [

@@ -424,7 +424,7 @@ async fn settings_are_checked_by_the_profile() {
         assert_eq!(refused.code(), Code::InvalidArgument);
         assert!(refused.message().contains(told), "{}", refused.message());
     }
-    create(&harness, "sales", "crm", &[("t", "a"), ("free", "b")])
+    create(&harness, "sales", "crm", &[("t", "a"), ("x-free", "b")])
         .await
         .unwrap();
     let update = |key: &str, value: &str| v1::UpdateProviderRequest {

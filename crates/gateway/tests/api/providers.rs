@@ -15,8 +15,9 @@ async fn a_provider_is_created_shown_changed_and_deleted() {
         .create_provider(v1::CreateProviderRequest {
             name: "cloud".to_owned(),
             r#type: "vertex".to_owned(),
-            config: strings(&[("region", "eu"), ("zone", "b")]),
+            config: strings(&[("region", "eu"), ("x-zone", "b")]),
             credentials: credentials(&[("A", "1"), ("B", "2")]),
+            extra_credentials: vec!["A".to_owned(), "B".to_owned()],
             ..Default::default()
         })
         .await
@@ -54,8 +55,9 @@ async fn a_provider_is_created_shown_changed_and_deleted() {
             name: "cloud".to_owned(),
             expected_version: Some(1),
             config: strings(&[("region", "us")]),
-            delete_config: vec!["zone".to_owned(), "never-there".to_owned()],
+            delete_config: vec!["x-zone".to_owned(), "never-there".to_owned()],
             credentials: credentials(&[("C", "3")]),
+            extra_credentials: vec!["C".to_owned()],
             delete_credentials: vec!["A".to_owned()],
             expires_at_ms: [("B".to_owned(), 4_000_000_000_000)].into(),
             ..Default::default()
@@ -275,7 +277,7 @@ async fn a_write_finds_what_another_replica_has_just_created() {
     assert!(created.is_err(), "it cannot be shown here yet");
     let update = || v1::UpdateProviderRequest {
         name: "cloud".to_owned(),
-        config: strings(&[("region", "eu")]),
+        config: strings(&[("x-region", "eu")]),
         ..Default::default()
     };
     // This replica cannot know whether there is such a provider.

@@ -141,6 +141,7 @@ async fn the_outputs_of_a_mint_are_told_and_served_together() {
     let alone = v1::UpdateProviderRequest {
         name: "cloud".to_owned(),
         credentials: credentials(&[("SECRET", "x")]),
+        extra_credentials: vec!["SECRET".to_owned()],
         ..Default::default()
     };
     let refused = harness

@@ -105,7 +105,7 @@ async fn a_secret_that_the_issuer_refuses_is_not_written() {
     // Another setting does not change the refresh.
     let region = v1::UpdateProviderRequest {
         name: "graph".to_owned(),
-        config: strings(&[("note", "x")]),
+        config: strings(&[("x-note", "x")]),
         ..Default::default()
     };
     let updated = providers.update_provider(region).await.unwrap();
@@ -246,7 +246,7 @@ async fn settings_wait_for_their_material_also_during_an_upgrade() {
         let has_setting = || {
             cluster.committed().providers[&id.provider]
                 .config
-                .contains_key("note")
+                .contains_key("x-note")
         };
         let issuer = async {
             while cluster.committed().credentials[&id].trial().is_none() {
@@ -269,7 +269,7 @@ async fn settings_wait_for_their_material_also_during_an_upgrade() {
         let mut providers = harness.providers();
         let update = providers.update_provider(v1::UpdateProviderRequest {
             name: "graph".to_owned(),
-            config: strings(&[("note", "x")]),
+            config: strings(&[("x-note", "x")]),
             credentials: credentials(&[("refresh_token", "second")]),
             ..Default::default()
         });
@@ -362,6 +362,7 @@ async fn long_lived_secrets_are_served_only_on_request() {
     let update = |allow_long_lived| v1::UpdateProviderRequest {
         name: "cloud".to_owned(),
         credentials: credentials(&[("OTHER", KEY)]),
+        extra_credentials: vec!["OTHER".to_owned()],
         allow_long_lived,
         ..Default::default()
     };

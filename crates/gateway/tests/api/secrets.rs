@@ -73,6 +73,7 @@ async fn a_secret_is_seen_in_bundles_alone() {
     say!(providers.update_provider(v1::UpdateProviderRequest {
         name: "cloud".to_owned(),
         credentials: credentials(&[("B", &secret(2))]),
+        extra_credentials: vec!["B".to_owned()],
         ..Default::default()
     }))
     .unwrap();

@@ -225,6 +225,10 @@ impl Admissions {
 
         let issuer = self.issuer(host);
         issuer.finish(request, started.began_at, outcome, now);
+        let outcome = match outcome {
+            Outcome::Throttled if issuer.is_near_limit(request, now) => Outcome::Abandoned,
+            other => other,
+        };
         let pause = issuer
             .breakers
             .finish(request, &started.probed, outcome, now);

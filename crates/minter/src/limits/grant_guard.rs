@@ -3,7 +3,7 @@
 //!
 //! After a few proven losses, the guard is *wary*: it pauses after each further loss, and then admits
 //! more mints at a time as they succeed. Enough successes without a loss end that. Until a retry has
-//! brought proof, it holds back only mints that can wait.
+//! brought proof, it holds back mints that can wait, and the others only for a moment.
 
 use std::time::Duration;
 
@@ -33,6 +33,11 @@ const SUCCESSES_TO_RESUME: usize = 50;
 /// most the given time, because its retry may be held back too.
 const DOUBTS_MAX: usize = 5;
 const DOUBT_MEMORY: Duration = Duration::from_secs(45);
+
+/// With this many that began within the given time, all mints wait for the rest of that time. Many
+/// readers would otherwise spend hundreds of grants before the first retry has brought proof.
+const BURST_MAX: usize = 24;
+const BURST_PAUSE: Duration = Duration::from_secs(2);
 
 /// The replacement of a token can wait until this long before its expiry.
 const EXPIRY_MARGIN: Duration = Duration::from_secs(60);
@@ -85,6 +90,11 @@ impl GrantGuard {
             }
         }
 
+        if let Some(since) = self.losses.in_doubt.iter().nth_back(BURST_MAX - 1)
+            && now < *since + BURST_PAUSE
+        {
+            return Hold::for_duration(Blocked::MintsInDoubt, (*since + BURST_PAUSE).since(now));
+        }
         if let Some(since) = self.losses.in_doubt.iter().nth_back(DOUBTS_MAX - 1) {
             let left = (*since + DOUBT_MEMORY).since(now);
             let wait = match mint.priority {

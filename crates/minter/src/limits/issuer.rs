@@ -100,6 +100,12 @@ impl Issuer {
         self.paces.get(app).filter(|pace| !pace.has_ended(now))
     }
 
+    /// Whether a 429 for the request needs no circuit breaker, because its app still gets tokens.
+    pub(super) fn is_near_limit(&self, request: &Request, now: Instant) -> bool {
+        let pace = request.app().and_then(|app| self.pace(&app, now));
+        pace.is_some_and(|pace| pace.is_near_limit(now))
+    }
+
     /// Whether the slots or the rate hold back all requests of a class.
     pub(super) fn hold(&self, class: Class, now: Instant) -> Option<Hold> {
         let [.., suspects, background] = self.running;
@@ -232,7 +238,7 @@ impl Issuer {
         } else if matches!(outcome, Outcome::Succeeded | Outcome::Refused)
             && let Some(pace) = self.paces.get_mut(&app)
         {
-            pace.speed_up();
+            pace.speed_up(now);
         }
     }
 }

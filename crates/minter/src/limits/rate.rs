@@ -12,8 +12,11 @@ const GROUP_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The limits of the time between two requests of an app that has got status 429. At the lower one,
 /// the pace ends. If the upper one is still too fast, the app's circuit breaker opens.
-const PACE_MIN: Duration = Duration::from_millis(10);
+const PACE_MIN: Duration = Duration::from_millis(2);
 const PACE_MAX: Duration = Duration::from_secs(2);
+
+/// A 429 this soon after a success means that the pace is close to the issuer's limit.
+const NEAR_LIMIT: Duration = Duration::from_secs(1);
 
 /// A pace ends after this long without status 429.
 const PACE_MEMORY: Duration = Duration::from_secs(60);
@@ -67,14 +70,16 @@ pub(super) struct Pace {
     pub(super) interval: Duration,
     started_at: Instant,
     slowed_at: Instant,
+    succeeded_at: Option<Instant>,
 }
 
 impl Pace {
     pub(super) fn new(now: Instant) -> Self {
         Self {
-            interval: 5 * PACE_MIN,
+            interval: Duration::from_millis(50),
             started_at: now,
             slowed_at: now,
+            succeeded_at: None,
         }
     }
 
@@ -86,16 +91,29 @@ impl Pace {
         self.started_at = now;
     }
 
-    /// Counts a 429. A request that began before the last one does not judge the current pace.
+    pub(super) fn is_near_limit(&self, now: Instant) -> bool {
+        self.succeeded_at.is_some_and(|at| now - at < NEAR_LIMIT)
+    }
+
+    /// Counts a 429. A request that began before the last one does not judge the current pace. Near
+    /// the limit, the steps are small and rare, because an issuer refuses the whole rest of its window.
     pub(super) fn slow_down(&mut self, began_at: Instant, now: Instant) {
-        if began_at >= self.slowed_at {
-            self.interval = (self.interval * 3 / 2).min(PACE_MAX);
+        let (factor, gap) = if self.is_near_limit(now) {
+            (1.2, NEAR_LIMIT / 4)
+        } else {
+            (1.5, Duration::ZERO)
+        };
+        if began_at >= self.slowed_at + gap {
+            self.interval = self.interval.mul_f64(factor).min(PACE_MAX);
             self.slowed_at = now;
         }
     }
 
-    pub(super) fn speed_up(&mut self) {
-        self.interval = self.interval * 9 / 10;
+    /// Counts a success. The rate grows by about a third per second, however high it is.
+    pub(super) fn speed_up(&mut self, now: Instant) {
+        let step = (0.3 * self.interval.as_secs_f64()).min(0.1);
+        self.interval = self.interval.mul_f64(1.0 - step);
+        self.succeeded_at = Some(now);
     }
 
     pub(super) fn has_ended(&self, now: Instant) -> bool {

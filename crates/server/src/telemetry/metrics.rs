@@ -97,7 +97,7 @@ evermint_metrics::metrics! {
         panics: IntCounter = "evermint_panics_total";
         /// 1 if this replica pauses requests to the issuer, because it does not answer.
         breaker_open: IntGaugeVec = "evermint_issuer_breaker_open", "issuer";
-        /// 1 if this replica holds back mints, because the issuer's failures cost single-use grants.
+        /// 1 while the check `lost-grants` reports this issuer. All replicas have the same value.
         losing_grants: IntGaugeVec = "evermint_issuer_losing_grants", "issuer";
     }
 }

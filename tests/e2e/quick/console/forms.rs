@@ -159,7 +159,7 @@ async fn a_long_list_has_pages_and_a_search() {
 }
 
 #[tokio::test]
-async fn the_first_narrowing_of_a_grant_warns() {
+async fn a_narrowing_that_risks_the_grant_is_refused() {
     let replica = Replica::start().await;
     let admin = replica.admin().await;
     let provider = json!({
@@ -171,7 +171,7 @@ async fn the_first_narrowing_of_a_grant_warns() {
     let page = admin.submit("/sandbox/new", &[("name", "box")]).await;
     let terms = [("attachment.narrow", "scope=read")];
     let page = admin.submit(&page.target("Attach"), &terms).await;
-    page.shows(200, "narrow the whole grant");
+    page.shows(400, "narrow the whole grant");
 }
 
 #[tokio::test]

@@ -22,6 +22,7 @@ fn with_defaults(seed: u64, level: u32) -> Config {
     config.duration = 500_000;
     config.settings = Settings {
         shards: config.settings.shards,
+        default_lifetime_ms: 300_000,
         ..Settings::default()
     };
     config.credentials = vec![

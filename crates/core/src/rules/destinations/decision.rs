@@ -139,6 +139,7 @@ impl Change<'_> {
                 None => return None,
                 Some(old) if !is_new && self.new.overlaps(old, &server) => return None,
                 Some(_) if !is_new && self.is_given_for_other_key(key) => return None,
+                Some(old) if self.new.includes_all(old, &server) => {}
                 Some(old) if self.is_unclear(key, old, is_new) => {
                     let host = self.new.host_of_server(&server)?;
                     return Some((old.clone(), Some(Remark::Unclear(host))));
@@ -359,7 +360,14 @@ impl Change<'_> {
             let is_repeated = !has_new_host && self.supplied.settings.contains(name);
             !is_address(profile, name) || is_repeated || is_new(name, value)
         });
-        let server = given.address(key);
+        let mut server = given.address(key);
+
+        // "The vendor" would include the host of an address that does not count.
+        let counted = given.destinations();
+        if server.is_vendor && counted.endpoints != self.new.endpoints {
+            server.is_vendor = false;
+            server.extend(with_hosts(&counted.common_endpoints()));
+        }
         given.provider.config.clone_from(stored);
 
         // A profile in the same files has kept its new hosts from the old value.

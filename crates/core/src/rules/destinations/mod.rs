@@ -545,7 +545,7 @@ impl<'a> ProviderDestinations<'a> {
     }
 
     /// The base URL, if it is on loopback and the server of the credential `key`.
-    pub(crate) fn local_gateway(&self, key: &CredentialKey) -> Option<Binding> {
+    pub fn local_gateway(&self, key: &CredentialKey) -> Option<Binding> {
         let address = self.base_url.as_ref()?.addresses.first()?;
         let key = &key.base();
         let is_server = is_loopback(&address.host)

@@ -62,8 +62,9 @@ fn no_retry_begins_at_the_end_of_the_grace_period() {
     let mut w = World::new(GRACE);
     w.mint(1, "rt-1");
     w.done(w.claim(2));
-    w.done(w.fail(2, FailureClass::Unclear));
-    w.wait(29_000);
+    w.wait(15_000);
+    w.done(w.expire(2));
+    w.wait(14_000);
     let late = w.propose(w.claim(3));
     assert!(matches!(late, Err(Refusal::InDoubt { .. })), "{late:?}");
 }

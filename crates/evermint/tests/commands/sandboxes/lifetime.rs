@@ -3,7 +3,7 @@
 use std::os::unix::process::ExitStatusExt as _;
 use std::time::Instant;
 
-use super::{Place, ends, through};
+use super::{Place, ends, text, through};
 use crate::test_env::{TIMEOUT, run_with_input};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -105,23 +105,6 @@ async fn inherited_credentials_of_an_attached_service_do_not_reach_the_program()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_region_of_aws_is_not_replaced_silently() {
-    let place = Place::start().await;
-    place.run_ok(
-        "provider create aws --type aws-bedrock --credential AWS_BEARER_TOKEN_BEDROCK=a-key",
-    );
-    for (region, is_warned) in [("eu-west-2", true), ("us-east-1", false)] {
-        let mut run = place
-            .env
-            .command(&["agent", "run", "--provider", "aws", "--", "true"]);
-        let printed = run_with_input(run.env("AWS_DEFAULT_REGION", region), "");
-        let remedy = format!("provider update aws --config AWS_REGION={region}");
-        assert_eq!(printed.err.contains(&remedy), is_warned, "{printed:#?}");
-    }
-    place.env.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn an_interrupt_that_ends_the_command_ends_the_agent_in_the_same_way() {
     let place = Place::start().await;
     let script = [
@@ -149,16 +132,7 @@ async fn plain_http_goes_through_the_proxy_of_its_own_variable() {
         "--sandbox a --proxies environment --allow-host *.invalid",
         &[("http_proxy", &proxy)],
     );
-    let get = async |url| {
-        through(&program)
-            .get(url)
-            .send()
-            .await
-            .unwrap()
-            .text()
-            .await
-            .unwrap()
-    };
+    let get = async |url| text(through(&program).get(url).send().await.unwrap()).await;
     let seen = get("http://mirror.invalid/a").await;
     assert!(
         seen.starts_with("GET http://mirror.invalid/a ") && seen.contains("Basic bWU6d29yZA=="),
@@ -203,7 +177,7 @@ async fn a_program_that_outlives_its_sandbox_is_told_that_it_has_expired() {
     let call = through(&program)
         .get(&place.api)
         .bearer_auth(&program["CRM_KEY"]);
-    let said = call.send().await.unwrap().text().await.unwrap();
+    let said = text(call.send().await.unwrap()).await;
     assert!(
         said.contains("has expired") && said.contains("--ttl") && !said.contains("deleted"),
         "{said}"

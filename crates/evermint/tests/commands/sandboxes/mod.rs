@@ -34,11 +34,21 @@ impl Drop for Running {
     }
 }
 
-/// Answers with the head of the request. At `/stream`, the answer never ends.
+const ECHO_MARK: char = '\u{1}';
+
+/// The body of a response, without the marks of [`echo`].
+async fn text(response: Response) -> String {
+    response.text().await.unwrap().replace(ECHO_MARK, "")
+}
+
+/// Answers with the head of the request, with a mark after each character so that the agent does not
+/// replace its keys. At `/stream`, the answer never ends.
 async fn echo(stream: TcpStream) -> std::io::Result<()> {
     let (mut stream, mut head) = (tokio::io::BufReader::new(stream), String::new());
     while stream.read_line(&mut head).await? > 2 {}
-    let length = head.len() + usize::from(head.contains("/stream"));
+    let is_stream = head.contains("/stream");
+    let head = String::from_iter(head.chars().flat_map(|c| [c, ECHO_MARK]));
+    let length = head.len() + usize::from(is_stream);
     let answer =
         format!("HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: {length}\r\n\r\n{head}");
     stream.write_all(answer.as_bytes()).await?;
@@ -141,14 +151,14 @@ impl Place {
     }
 
     /// Calls until the answer has `text`.
-    async fn until_answer(&self, variables: &Variables, text: &str) -> String {
+    async fn until_answer(&self, variables: &Variables, expected: &str) -> String {
         let began = Instant::now();
         loop {
-            let answer = self.call(variables, "/").await.text().await.unwrap();
-            if answer.contains(text) {
+            let answer = text(self.call(variables, "/").await).await;
+            if answer.contains(expected) {
                 return answer;
             }
-            assert!(began.elapsed() < TIMEOUT, "{text}: {answer}");
+            assert!(began.elapsed() < TIMEOUT, "{expected}: {answer}");
             tokio::time::sleep(TIMEOUT / 1_000).await;
         }
     }

@@ -1,6 +1,6 @@
 //! Routes with their own URL and headers.
 
-use super::{Place, Variables};
+use super::{Place, Variables, text};
 
 /// Returns the head of the request that the gateway got.
 async fn call(program: &Variables, route: &str, path: &str) -> String {
@@ -10,7 +10,7 @@ async fn call(program: &Variables, route: &str, path: &str) -> String {
         .post(format!("{agent}/route/{route}{path}"))
         .header("x-team", "another")
         .body("{}");
-    request.send().await.unwrap().text().await.unwrap()
+    text(request.send().await.unwrap()).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -62,7 +62,7 @@ async fn urls_work_in_the_forms_that_consoles_show() {
 #[tokio::test(flavor = "multi_thread")]
 async fn headers_are_checked_when_they_are_set_and_secret_ones_stay_hidden() {
     let place = Place::start().await;
-    place.run_ok("provider update a --credential A_KEY=hunter2-hunter2");
+    place.run_ok("provider update a --add-credential A_KEY=hunter2-hunter2");
     place.run_ok(&format!("inference set r --provider a --model m --url {} --header X-Key:k={{A_KEY}} --header X-Team=7", place.api));
 
     for (option, reason) in [
@@ -102,9 +102,9 @@ async fn headers_are_checked_when_they_are_set_and_secret_ones_stay_hidden() {
     let (_agent, program) = place.run("--sandbox a", &[]);
     let seen = call(&program, "r", "/v1/chat/completions").await;
     for header in [
-        "x-key: k=***************\r",
+        "x-key: k=hunter2-hunter2\r",
         "x-team: 7\r",
-        "authorization: Bearer ********\r",
+        "authorization: Bearer key-of-a\r",
     ] {
         assert!(seen.contains(header), "{seen}");
     }
@@ -121,7 +121,7 @@ async fn a_further_credential_does_not_replace_the_token_of_a_route() {
     ));
     place.run_ok("inference set plain --provider a --model m");
 
-    let updated = place.run_ok("provider update a --credential A_KEY=another-secret");
+    let updated = place.run_ok("provider update a --add-credential A_KEY=another-secret");
     assert!(!updated.err.contains("route "), "{updated:?}");
 
     let (_agent, program) = place.run("--sandbox a", &[]);
@@ -142,7 +142,7 @@ async fn the_agent_refuses_the_vendor_the_key_of_a_gateway_and_names_the_setting
             .get(&place.api)
             .bearer_auth(&program["CRM_KEY"]);
         let response = request.send().await.unwrap();
-        (response.status().as_u16(), response.text().await.unwrap())
+        (response.status().as_u16(), text(response).await)
     };
 
     let (status, text) = call_vendor().await;

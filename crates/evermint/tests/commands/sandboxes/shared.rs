@@ -6,7 +6,7 @@ use std::process::Stdio;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-use super::{Place, Running, Variables, ends, through, variables};
+use super::{Place, Running, Variables, ends, text, through, variables};
 
 impl Place {
     /// Creates a client, and returns the options with which an agent logs in as it.
@@ -128,16 +128,8 @@ async fn each_sandbox_has_its_own_tokens_rules_and_record() {
         (&secret(&b), "no-route"),
         ("sk-1", "secret-missing"),
     ] {
-        let answer = model
-            .try_clone()
-            .unwrap()
-            .bearer_auth(key)
-            .send()
-            .await
-            .unwrap()
-            .text()
-            .await
-            .unwrap();
+        let sent = model.try_clone().unwrap().bearer_auth(key).send();
+        let answer = text(sent.await.unwrap()).await;
         assert!(
             answer.contains(expected) && !answer.contains(key),
             "{answer}"
@@ -334,7 +326,7 @@ async fn an_agent_reports_only_with_a_genuine_key_of_its_workspace() {
             )
             .header("content-type", "application/json")
             .body(serde_json::json!({"reports": reports}).to_string());
-        let answer = request.send().await.unwrap().text().await.unwrap();
+        let answer = text(request.send().await.unwrap()).await;
         assert!(
             answer.replace([' ', '\n'], "").contains(expected),
             "{answer}"

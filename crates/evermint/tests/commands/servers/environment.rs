@@ -25,8 +25,7 @@ async fn a_key_from_the_environment_brings_its_server() {
         ("github", "GITHUB_TOKEN=own GITHUB_SERVER_URL=https://corp.example", "corp.example"),
         ("github", "GH_TOKEN=own GH_HOST=acme.ghe.com", "acme.ghe.com"),
         ("github", "GH_ENTERPRISE_TOKEN=own GH_HOST=corp.example", "corp.example"),
-        // gh does not send this token to an Enterprise Server.
-        ("github", "GH_TOKEN=own GH_HOST=corp.example", "github"),
+        ("github", "GH_TOKEN=own GH_HOST=github.com", "github"),
     ];
     for (kind, variables, server) in rows {
         team.ok(&format!(
@@ -41,6 +40,12 @@ async fn a_key_from_the_environment_brings_its_server() {
         team.ok("sandbox delete box");
         team.ok("provider delete llm --yes");
     }
+
+    // gh does not send this token to an Enterprise Server, but other tools do.
+    team.refused(
+        "GH_TOKEN=own GH_HOST=corp.example provider create llm --type github --from-existing",
+        "--config GITHUB_HOST=",
+    );
 
     team.create("--type openai --credential OPENAI_API_KEY=old");
     team.ok(CHAT);

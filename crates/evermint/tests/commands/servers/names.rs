@@ -22,13 +22,16 @@ async fn every_built_in_type_refuses_an_unknown_setting() {
         }
         json!({"name": profile.id.as_str(), "type": profile.id.as_str(), "config": config})
     });
-    let file = json!({"providers": Vec::from_iter(providers)});
-    env.write("file.yaml", &file.to_string());
 
-    let shown = env.run(&["diff", "-f", "file.yaml"]);
-    for profile in catalog.builtin() {
-        let problem = format!("is no setting of the type {}, which has", profile.id);
-        assert!(shown.err.contains(&problem), "{}: {shown:#?}", profile.id);
+    // A report lists only so many problems.
+    for providers in Vec::from_iter(providers).chunks(20) {
+        env.write("file.yaml", &json!({"providers": providers}).to_string());
+        let shown = env.run(&["diff", "-f", "file.yaml"]);
+        for provider in providers {
+            let kind = provider["type"].as_str().unwrap();
+            let problem = format!("is no setting of the type {kind}, which has");
+            assert!(shown.err.contains(&problem), "{kind}: {shown:#?}");
+        }
     }
     env.stop().await;
 }
@@ -70,9 +73,9 @@ async fn a_misnamed_server_is_refused_with_the_names_that_exist() {
     let team = Team::start().await;
     #[rustfmt::skip]
     let rows = [
-        ("gitlab", "GITLAB_TOKEN", "hostname=corp.example", "GITLAB_HOST"),
-        ("github", "GITHUB_TOKEN", "base_url=https://corp.example/api/v3", "GITHUB_HOST"),
-        ("openai", "OPENAI_API_KEY", "url=https://corp.example/v1", "OPENAI_BASE_URL"),
+        ("gitlab", "GITLAB_TOKEN", "hostname=corp.example", "your server as GITLAB_HOST"),
+        ("github", "GITHUB_TOKEN", "base_url=https://corp.example/api/v3", "your server as GITHUB_HOST"),
+        ("openai", "OPENAI_API_KEY", "url=https://corp.example/v1", "your server as OPENAI_BASE_URL"),
         ("openai", "OPENAI_API_KEY", "server.OPENAI_KEY=https://corp.example", "which has OPENAI_API_KEY"),
     ];
     for (kind, key, given, meant) in rows {

@@ -53,7 +53,7 @@ async fn the_vendors_issuer_gets_no_secret_of_a_provider_with_its_own_server() {
         format!(
             "WATSONX_APIKEY=k WATSONX_URL=https://corp.example {create} watsonx --from-existing"
         ),
-        format!("WATSONX_APIKEY=k WML_URL=http://corp.example {create} watsonx --from-existing"),
+        format!("WATSONX_APIKEY=k WML_URL=https://corp.example {create} watsonx --from-existing"),
         format!("{create} watsonx --credential api_key=k --config base_url=https://corp.example"),
         format!("{create} github-app {app} --config GITHUB_HOST=corp.example"),
         format!("{create} github-user {grant}"),

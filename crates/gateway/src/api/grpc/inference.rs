@@ -121,6 +121,7 @@ pub(super) fn new_route(request: v1::SetRouteRequest) -> Result<(Workspace, NewR
             limit_models: request.limit_models,
             upstream,
             is_declared: false,
+            given: Default::default(),
         };
         Some((workspace?, new))
     })

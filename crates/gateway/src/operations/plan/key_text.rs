@@ -10,7 +10,7 @@ use evermint_core::profile::{Auth, Profile};
 use evermint_core::provider::Provider;
 
 /// The schemes that can precede a token in a header that the operator has to fill completely.
-const SCHEMES: [&str; 3] = ["Basic ", "Bearer ", "Token "];
+const SCHEMES: [&str; 4] = ["Basic ", "Bearer ", "FlyV1 ", "Token "];
 
 /// The value to store for the static credential `key`: the key in `text` if a header carries it,
 /// and otherwise the whole text.
@@ -47,7 +47,8 @@ pub(crate) fn read<'t>(
         if !names.any(|own| own.as_str().eq_ignore_ascii_case(name)) {
             return Err("has the form NAME=VALUE, with the name of another variable");
         }
-        text = unquoted(value);
+        let without_comment = value.split_once(" #").map_or(value, |(value, _)| value);
+        text = unquoted(without_comment.trim_end());
     }
 
     let scheme = SCHEMES.iter().find_map(|scheme| text.strip_prefix(scheme));
@@ -85,10 +86,11 @@ fn has_host(profile: &Profile, provider: &Provider, key: &CredentialKey) -> bool
         || (provider.servers.get(key)).is_some_and(|server| !server.hosts.is_empty())
 }
 
-/// Splits `NAME=VALUE`. The padding of base64 is no assignment.
+/// Splits `NAME=VALUE`. Neither the padding of base64 nor a signed query is an assignment.
 fn assignment(line: &str) -> Option<(&str, &str)> {
     let (name, value) = line.split_once('=')?;
-    (is_name(name) && !value.is_empty() && !value.starts_with('=')).then_some((name, value))
+    let is_value = !value.is_empty() && !value.starts_with('=') && !value.contains("&sig=");
+    (is_name(name) && is_value).then_some((name, value))
 }
 
 /// Whether a text is the name of a variable. Keys with an equals sign inside, such as Atlassian's,

@@ -254,6 +254,7 @@ impl Planner<'_> {
             adds_destination: moves_key || offers_destination,
             refused_routes: servers.refused_routes,
             replaced_keys: servers.replaced_keys,
+            given_keys: servers.given_keys,
             refreshes: steps.refreshes,
             login,
             command,
@@ -432,7 +433,7 @@ impl Planner<'_> {
         }
         vec![format!(
             "no profile describes the type {}, so agents know no API for its credentials; {} \
-             shows the types",
+             shows the types. A server with OpenAI's API needs the type openai and the setting base_url",
             provider.kind,
             suggest!("provider profile list").in_workspace(&provider.workspace)
         )]

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use evermint_core::destinations::{ALLOW_VENDOR_HOSTS, SERVER_PREFIX};
 use evermint_core::id::CredentialKey;
 use evermint_core::profile::login::setting;
-use evermint_core::profile::{MaterialSpec, Profile, ProfileCredential};
+use evermint_core::profile::{Format, MaterialSpec, Profile, ProfileCredential};
 use evermint_core::provider::Provider;
 use evermint_core::suggestion::inert;
 
@@ -32,7 +32,11 @@ pub(super) fn is_setting(profile: &Profile, name: &str) -> bool {
 
 /// Why `name` is no setting, and how to give its value instead. `keys` are the provider's
 /// credentials.
-pub(super) fn unknown_setting(profile: &Profile, name: &str, keys: &BTreeSet<&str>) -> String {
+pub(super) fn unknown_setting(
+    profile: &Profile,
+    (name, value): (&str, &str),
+    keys: &BTreeSet<&str>,
+) -> String {
     let problem = format!("is no setting of the type {}", profile.id);
     let option = match name {
         "scope" | "scopes" => Some(("--scope", "scopes")),
@@ -58,11 +62,23 @@ pub(super) fn unknown_setting(profile: &Profile, name: &str, keys: &BTreeSet<&st
 
     let settings = profile.config.iter().map(|key| key.name.as_str());
     let public = material(profile).filter(|item| !item.secret);
-    format!(
-        "{problem}, which has {}; remove it, or call it {FREE_PREFIX}{} if your own program reads it",
-        listed(settings.chain(public.map(|item| item.name.as_str()))),
-        inert(name)
-    )
+    let known = listed(settings.chain(public.map(|item| item.name.as_str())));
+
+    // Without its server's address, the secret would go to the vendor.
+    let is_address = value.contains("://") || Format::Host.check(value).is_ok();
+    let addresses = profile.config.iter();
+    let addresses = addresses.filter(|key| matches!(key.format, Format::Host | Format::Url));
+    let mut addresses = addresses.map(|key| key.name.as_str()).peekable();
+    let remedy = if !(is_address && value.contains(['.', ':'])) {
+        let name = inert(name);
+        format!("remove it, or call it {FREE_PREFIX}{name} if only your own program reads it")
+    } else if addresses.peek().is_some() {
+        let names = Vec::from_iter(addresses).join(" or ");
+        format!("give the address of your server as {names}")
+    } else {
+        format!("give the URL of the key's server as {SERVER_PREFIX}KEY")
+    };
+    format!("{problem}, which has {known}; {remedy}")
 }
 
 /// The names of the static credentials that get the value which `change` gives as `name`. Each name

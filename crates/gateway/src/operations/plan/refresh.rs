@@ -271,7 +271,11 @@ impl Planner<'_> {
                 || {
                     strategy.is_some()
                         || self.deletes_from(credential, spec)
-                        || names.any(|name| spec.is_some_and(|spec| is_material(spec, name)))
+                        || names.any(|name| {
+                            spec.is_some_and(|spec| is_material(spec, name))
+                                || (name.starts_with("param.")
+                                    && self.ports.policy.takes(stored_strategy, name))
+                        })
                 },
                 |key| *key == credential.id.key,
             );

@@ -33,6 +33,7 @@ pub(super) struct PlannedServers {
     pub(super) refused_routes: Vec<(Name, Error)>,
     /// The stored credentials that get another value or source, or are removed.
     pub(super) replaced_keys: Vec<CredentialKey>,
+    pub(super) given_keys: BTreeSet<CredentialKey>,
 }
 
 /// A change that was tried out on a draft.
@@ -77,7 +78,10 @@ impl Planner<'_> {
     ) -> Result<PlannedServers, Error> {
         let keys = keys_after(provider, steps);
         let supplied = self.supplied(&keys, steps);
-        let mut planned = PlannedServers::default();
+        let mut planned = PlannedServers {
+            given_keys: supplied.given.clone(),
+            ..PlannedServers::default()
+        };
         for key in self.stored.iter().flat_map(|stored| &stored.credentials) {
             if supplied.values.contains(key) || !keys.contains(key) {
                 planned.replaced_keys.push(key.clone());

@@ -66,7 +66,7 @@ impl Planner<'_> {
                     fields.problem(field, problem);
                 }
             } else if (is_new || becomes_host) && !is_setting(profile, name) {
-                fields.problem(field, unknown_setting(profile, name, &keys));
+                fields.problem(field, unknown_setting(profile, (name, value), &keys));
             }
         }
         fields.finish(|| Some(()))?;

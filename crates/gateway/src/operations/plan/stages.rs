@@ -145,6 +145,8 @@ pub(crate) struct Planned {
     pub(crate) refused_routes: Vec<(Name, Error)>,
     /// The stored credentials that get another value or source, or are removed.
     pub(crate) replaced_keys: Vec<CredentialKey>,
+    /// The credentials for which the request has a value or a source, even if that is stored.
+    pub(crate) given_keys: BTreeSet<CredentialKey>,
     /// The refreshes that the request is about, also those that stay as they are.
     pub(crate) refreshes: Vec<PlannedRefresh>,
     /// How a user logs in for the first of them.

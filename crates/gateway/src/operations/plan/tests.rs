@@ -48,7 +48,8 @@ impl Fixture {
         fixture
     }
 
-    /// Plans a request. Its words are settings, `#labels`, `!secrets`, and a few fields by name.
+    /// Plans a request. Its words are settings, `#labels`, `!secrets`, `+further credentials`,
+    /// and a few fields by name.
     fn plan(&self, permissions: Permissions, mode: Mode, request: &str) -> Result<Planned, Error> {
         let mut name = "crm";
         let mut change = ProviderChange {
@@ -72,7 +73,10 @@ impl Fixture {
                         .labels
                         .insert(label.to_owned(), Some(value.to_owned()));
                 }
-                (_, ("!", secret)) => {
+                (_, (sign @ ("!" | "+"), secret)) => {
+                    if sign == "+" {
+                        change.extra_credentials.push(secret.to_owned());
+                    }
                     let value = PlainValue {
                         secret: SecretSource::Given(value.into()),
                         expires_at: None,
@@ -131,7 +135,7 @@ fn a_request_becomes_the_commands_that_keep_the_grant() {
         ),
         (
             Update,
-            "!EXTRA=key",
+            "+EXTRA=key",
             "UpdateProvider SetServers",
             Role::Maintainer,
         ),
@@ -269,14 +273,14 @@ fn only_a_plan_that_rests_on_the_stored_provider_checks_its_version() {
     }
 
     // The stored value was out of date, and the update that looked redundant still counts.
-    fixture.commit(Update, "note=a");
-    let redundant = fixture.plan(EDITOR, Update, "note=a").unwrap();
-    fixture.commit(Update, "note=b");
+    fixture.commit(Update, "x-note=a");
+    let redundant = fixture.plan(EDITOR, Update, "x-note=a").unwrap();
+    fixture.commit(Update, "x-note=b");
     fixture
         .cluster
         .apply(Command::ApplyPlan(Box::new(redundant.command)));
     assert_eq!(
-        fixture.cluster.committed().providers[&redundant.provider.id].config["note"],
+        fixture.cluster.committed().providers[&redundant.provider.id].config["x-note"],
         "a"
     );
 }
@@ -342,7 +346,9 @@ fn another_spelling_of_the_providers_own_secret_is_not_served() {
                 .err()
                 .unwrap();
             assert!(
-                refused.to_string().contains("the provider's own"),
+                refused
+                    .to_string()
+                    .contains("which takes TOKEN, client_secret"),
                 "{name}: {refused}"
             );
         }
@@ -350,7 +356,7 @@ fn another_spelling_of_the_providers_own_secret_is_not_served() {
 
     for unrelated in ["WEBHOOK_SECRET", "BILLING_CLIENT_SECRET", "CRM_API_KEY"] {
         let planned = fixture
-            .plan(EDITOR, Update, &format!("!{unrelated}=key"))
+            .plan(EDITOR, Update, &format!("+{unrelated}=key"))
             .unwrap();
         assert_eq!(steps(&planned), "UpdateProvider SetServers");
     }

@@ -24,8 +24,8 @@ impl Product {
 
         for (name, kind) in [("llm", "shared"), ("acme", "customer"), ("private", "ours")] {
             let key = format!("{}_KEY", name.to_uppercase());
-            let credentials = json!({key: {"value": format!("live-key-of-{name}")}});
-            let provider = json!({"name": name, "type": "openai", "credentials": credentials, "labels": {"kind": kind}});
+            let credentials = json!({&key: {"value": format!("live-key-of-{name}")}});
+            let provider = json!({"name": name, "type": "openai", "credentials": credentials, "extra_credentials": [key], "labels": {"kind": kind}});
             post("/v1/providers", provider).await;
         }
         for connector in ["calendar", "mail"] {

@@ -22,6 +22,7 @@ pub(super) const ACTS: &[Act] = &[
             workspace: now.workspace(),
             name: "p".to_owned(),
             config: strings(&[("base_url", &format!("https://{}.example", now.n))]),
+            credentials: credentials(&[("KEY", &format!("live-{}", now.n))]),
             ..Default::default()
         };
         request.encode_to_vec()

@@ -51,7 +51,7 @@ async fn a_repeated_write_gets_the_first_answer_from_any_replica() {
 #[tokio::test]
 async fn the_order_of_fields_and_entries_does_not_make_another_request() {
     let (harness, _) = start().await;
-    let entries: Vec<_> = (0..20).map(|n| format!(r#""k{n}": "v""#)).collect();
+    let entries: Vec<_> = (0..20).map(|n| format!(r#""x-{n}": "v""#)).collect();
     let reversed: Vec<_> = entries.iter().rev().cloned().collect();
     let mut answers = Vec::new();
     for config in [entries.join(","), reversed.join(", ")] {

@@ -38,7 +38,7 @@ async fn providers_are_created_listed_in_pages_changed_and_deleted() {
 
     let path = "/v1/providers/b?workspace=team";
     // ProtoJSON also has names in camel case, and numbers as strings.
-    let change = json!({"expectedVersion": "1", "config": {"region": "eu"}});
+    let change = json!({"expectedVersion": "1", "config": {"x-region": "eu"}});
     let changed = ok(write(&harness, Method::PATCH, path, &change)).await;
     assert_eq!(changed["provider"]["version"], 2);
     let (status, error) = send(write(&harness, Method::PATCH, path, &change)).await;
@@ -157,24 +157,26 @@ async fn a_read_can_demand_the_position_of_a_write() {
 }
 
 #[tokio::test]
-async fn a_list_that_allows_more_than_it_seems_to_gets_a_warning() {
+async fn an_empty_list_of_rules_is_refused_unless_a_level_says_what_is_allowed() {
     let (harness, _) = start().await;
-    let warnings = async |path: &str, body: Value| {
-        ok(write(&harness, Method::POST, path, &body)).await["warnings"].to_string()
-    };
-
     let sandbox = json!({"name": "box"});
     ok(write(&harness, Method::POST, "/v1/sandboxes", &sandbox)).await;
 
     let attach = async |attachment: Value| {
-        let body = json!({"attachment": attachment});
-        warnings("/v1/sandboxes/box:setAttachment", body).await
+        let (path, body) = (
+            "/v1/sandboxes/box:setAttachment",
+            json!({"attachment": attachment}),
+        );
+        write(&harness, Method::POST, path, &body)
+            .send()
+            .await
+            .unwrap()
+            .status()
     };
-    assert_eq!(attach(json!({"provider": "crm"})).await, "[]");
-    let open = attach(json!({"provider": "crm", "rules": []})).await;
-    assert!(open.contains("allows every request"), "{open}");
+    assert_eq!(attach(json!({"provider": "crm"})).await, 200);
+    assert_eq!(attach(json!({"provider": "crm", "rules": []})).await, 400);
     let limited = json!({"provider": "crm", "rules": [], "access": "read-only"});
-    assert_eq!(attach(limited).await, "[]");
+    assert_eq!(attach(limited).await, 200);
 }
 
 #[tokio::test]

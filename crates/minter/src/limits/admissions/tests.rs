@@ -203,10 +203,12 @@ impl History {
             return;
         }
 
-        // Each failure puts its mint in doubt, and no retry is ever refused.
+        // Each first failure puts its mint in doubt, and no retry is ever refused.
         let time = self.time(now);
         let losses = self.losses.entry(user.source).or_default();
-        losses.in_doubt.push(time);
+        if !user.is_suspect {
+            losses.in_doubt.push(time);
+        }
         if self.planted == Some(Planted::FailuresAreLosses) {
             losses.proven.push(time);
         }

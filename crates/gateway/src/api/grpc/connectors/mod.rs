@@ -189,8 +189,16 @@ impl Connectors for Services {
             .operations
             .get_connection(&call, &connector, &user, request.consistent);
         let (state, connection) = found.await?;
+
+        let mut encoded = self.connection(&state, &connection);
+        if let Some(encoded) = encoded.as_mut().filter(|encoded| encoded.cause.is_empty())
+            && let Some(credential) = state.credentials_of(&connection).next()
+            && let Some(reason) = self.operations.why_waiting(credential).await
+        {
+            encoded.cause = format!("its mint waits, because {reason}");
+        }
         Ok(Response::new(v1::GetConnectionResponse {
-            connection: self.connection(&state, &connection),
+            connection: encoded,
             position: state.meta.position.0,
         }))
     }

@@ -110,7 +110,11 @@ fn credential(
     servers: &ProviderDestinations<'_>,
     now: UnixMs,
 ) -> v1::Credential {
-    let destinations = servers.for_key(&credential.id.key);
+    let mut destinations = servers.for_key(&credential.id.key);
+    if destinations.all().is_empty() {
+        let gateway = servers.local_gateway(&credential.id.key);
+        destinations.endpoints.extend(gateway);
+    }
     let value = credential.value.as_ref();
     v1::Credential {
         key: credential.id.key.to_string(),

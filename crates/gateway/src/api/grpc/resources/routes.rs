@@ -3,11 +3,11 @@
 //! The routes of a provider that changes are committed with that provider, because either half alone
 //! could pair a key with the server of another one. Their own stage then only reports them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use evermint_core::destinations::Draft;
-use evermint_core::id::{Name, ProviderId};
+use evermint_core::id::{CredentialKey, Name, ProviderId};
 use evermint_core::provider::{Provider, Route};
 use evermint_core::state::State;
 use evermint_core::version::Feature;
@@ -38,6 +38,8 @@ pub(super) struct DeclaredRoutes {
 #[derive(Clone)]
 enum Fate {
     Committed,
+    /// Its provider stays as it is, and the files have these of its credentials.
+    Left(BTreeSet<CredentialKey>),
     Stopped(Box<v1::ResourceResult>),
 }
 
@@ -137,6 +139,10 @@ impl Run<'_> {
             let mut credentials = state.credentials_of(&alone.provider);
             let is_waiting = credentials.any(|credential| credential.waiting().is_some());
             if !alone.is_new && alone.changes.fields.is_empty() && !is_waiting {
+                for route in declared {
+                    let left = Fate::Left(alone.given_keys.clone());
+                    self.routes.decide(&route.name, left);
+                }
                 self.join_to_restore(subject, change, &alone.provider);
                 return Ok(());
             }
@@ -195,14 +201,17 @@ impl Run<'_> {
     ) -> Result<v1::ResourceResult, Status> {
         let operations = &self.services.operations;
         let fate = self.routes.fate(&declared.name);
-        let new = self.admit(declared)?;
+        let mut new = self.admit(declared)?;
         let name = new.name.clone();
+        if let Some(Fate::Left(given)) = &fate {
+            new.given.clone_from(given);
+        }
 
         let mut changes = Diff::default();
         match fate {
             Some(Fate::Stopped(result)) => return Ok(*result),
             Some(Fate::Committed) => {}
-            None => {
+            Some(Fate::Left(_)) | None => {
                 let written = operations.set_route(self.call, self.workspace.clone(), new);
                 let stored = written.await?.result;
                 changes.warnings = stored.warnings;
