@@ -5,6 +5,7 @@ import itertools
 import json
 import os
 import re
+import select
 import shlex
 import shutil
 import signal
@@ -88,7 +89,11 @@ class Laptop:
         self.run(f"evermint up; evermint sandbox create work; {IDENTITY}; git config --global init.defaultBranch main")
 
     def kill_replica(self):
-        os.kill(json.loads((self.home / ".evermint/process.json").read_text())["pid"], signal.SIGKILL)
+        process = os.pidfd_open(json.loads((self.home / ".evermint/process.json").read_text())["pid"])
+        signal.pidfd_send_signal(process, signal.SIGKILL)
+        # Until it has exited, its port accepts connections.
+        assert select.select([process], [], [], 60)[0]
+        os.close(process)
 
 
 def isolated(script, options=""):

@@ -11,7 +11,7 @@ from cluster import wait_for
 from laptop import new_laptop
 from mocks.people import LIFETIME, TENANT, people
 from mocks.world import world
-from sandbox import HERE
+from sandbox import HERE, NO_TELEMETRY, PROMPT
 
 TOOLS = HERE / "cloud-tools"
 ALICE, BOB = "alice@example.com", "bob@example.com"
@@ -222,3 +222,18 @@ def test_a_network_error_is_not_reported_as_an_expired_login(laptop, cloud):
     refresh = wait_for("a refresh fails", failed_refresh)
     assert refresh["verdict"] in {"retrying", "expired"}
     assert refresh["remedy"].startswith("check the network")
+
+
+@pytest.mark.parametrize("options", ["", "--isolate"])
+def test_claude_code_in_its_vertex_mode_calls_as_the_provider_beside_a_login_of_gcloud(site, options):
+    cloud = CLOUDS["gcloud-application-default"]
+    with laptop_with_tool(site, cloud) as laptop:
+        log_in(laptop, cloud, ALICE)
+        laptop.variables |= NO_TELEMETRY | {"CLAUDE_CODE_USE_VERTEX": "1", "SHELL": "/bin/bash"}
+        laptop.variables["PATH"] += f":{HERE}/node_modules/@anthropic-ai/claude-code-linux-x64"
+        laptop.run("evermint up; evermint provider create mine --type vertex --from-service-account ~/sa.json")
+
+        run = f"evermint agent run {options} --provider mine"
+        claude = f"claude --print '{PROMPT}' --allowedTools Bash"
+        assert "read-only" in laptop.attempt(f"{run} --access read-only -- {claude}").stderr
+        laptop.run(f"{run} -- {claude}")

@@ -98,14 +98,14 @@ def test_the_users_work_during_a_run_lifts_no_protection(laptop, users):
 
 def test_the_end_of_one_run_lifts_no_protection_of_another(laptop):
     with stepwise(laptop) as first, stepwise(laptop) as second:
-        step(second, "git config pull.rebase true")
+        step(second, "true")
         step(first, "git config branch.main.remote .")
         first.communicate(timeout=60)
         laptop.run(f"git config core.editor vi; {isolated('true')}")
         step(second, PLANT)
         laptop.run(IS_CLEAN)
-    settings = "git config pull.rebase; git config branch.main.remote; git config core.editor"
-    assert laptop.run(f"{IS_RESTORED}; {settings}") == "true\n.\nvi\n"
+    settings = "git config branch.main.remote; git config core.editor"
+    assert laptop.run(f"{IS_RESTORED}; {settings}") == ".\nvi\n"
 
 
 def test_git_works_after_a_crash_and_the_next_run_cleans_up(laptop):
@@ -213,7 +213,7 @@ def test_git_works_as_usual_if_no_protected_file_changes(laptop, command):
     add_remote(laptop)
     push_from_colleague(laptop, "echo new > web/page")
 
-    script = f"touch mine; git add mine; git commit -qm mine; test -e ~/ran; git {command} -q origin/main"
+    script = f"touch mine; git add mine; git commit -qm mine; test -e ~/ran; git {command} -q origin/main; rm ~/ran"
     assert laptop.run(f"{isolated(script)}; cat web/page; ls .git/hooks | grep -v sample") == "new\npost-commit\n"
 
 

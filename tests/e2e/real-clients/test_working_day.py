@@ -8,7 +8,15 @@ import urllib.request
 
 import pytest
 from cluster import wait_for
-from laptop import MONITOR, enter_new_project, files_to_review, hook, isolated, kept_files, paused
+from laptop import (
+    MONITOR,
+    enter_new_project,
+    files_to_review,
+    hook,
+    isolated,
+    kept_files,
+    paused,
+)
 from mocks.world import world
 from sandbox import PROVIDERS
 
@@ -192,6 +200,10 @@ def test_a_program_sees_the_placeholder_in_files_with_variables(laptop, options)
         if echo B=2 >> .env || sed -i s/3000/1/ .env; then exit 1; fi; echo B=2 >> .env.other"""
     laptop.run(isolated(script, options).replace("--sandbox work", f"--provider {name}"))
     assert laptop.run(f"cat {files}") == before
+
+    if not options:
+        laptop.run(isolated("sed -i s/3000/1/ .env", "--write .env").replace("--sandbox work", f"--provider {name}"))
+        assert laptop.run("cat .env") == "LLM_KEY=sk-made-up-live-key\nPORT=1\n"
 
 
 def test_a_placeholder_is_not_committed_in_place_of_a_tracked_key(laptop):

@@ -219,3 +219,17 @@ async fn git_gets_the_placeholder_although_the_user_has_an_ssh_key_and_a_netrc()
     );
     laptop.env.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn azures_sdk_does_not_go_on_to_the_login_of_az() {
+    let laptop = Laptop::start().await;
+    laptop.run(
+        "evermint provider create p --type azure-openai --config resource=r --credential AZURE_OPENAI_AD_TOKEN=@key",
+        "",
+    );
+
+    // azure-identity then leaves out the logins of developers' tools.
+    let chain = laptop.output("", "--provider p", "echo $AZURE_TOKEN_CREDENTIALS");
+    assert_eq!(chain, "prod");
+    laptop.env.stop().await;
+}

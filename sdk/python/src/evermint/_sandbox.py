@@ -64,7 +64,7 @@ def _check_rules(attachment: dict[str, Any]) -> None:
     if attachment.get("rules") in ([], ()) and not attachment.get("access"):
         raise ConfigurationError(
             f'the rules of provider {attachment.get("provider")} are empty; give "access": "full" to allow all '
-            'requests, or leave the provider out to allow none'
+            "requests, or leave the provider out to allow none"
         )
 
 
