@@ -38,13 +38,14 @@ def test_a_creation_whose_response_was_lost_still_counts(cluster):
         assert "secret" not in repr(sandbox)
 
 
-def test_an_empty_list_of_rules_and_the_warnings_of_the_cluster_are_shown(cluster, caplog):
+def test_an_empty_list_of_rules_is_refused(cluster):
+    with pytest.raises(evermint.ConfigurationError, match='give "access": "full"'):
+        evermint.Sandbox([{"provider": "crm", "rules": []}], agent_url="http://agent:7480", gateways=cluster.url)
+
+
+def test_the_warnings_of_the_cluster_are_shown(cluster, caplog):
     cluster.failures = [(200, {}, {}), (200, {}, {"warnings": ["the API is open"]})]
-    with pytest.warns(UserWarning, match="allows every request"):
-        sandbox = evermint.Sandbox(
-            [{"provider": "crm", "rules": []}], agent_url="http://agent:7480", gateways=cluster.url
-        )
-    with sandbox:
+    with evermint.Sandbox([{"provider": "crm", "access": "full"}], agent_url="http://agent:7480", gateways=cluster.url):
         assert "the API is open" in caplog.text
 
 
