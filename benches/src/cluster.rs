@@ -302,7 +302,7 @@ impl System {
             Self::Evermint => {
                 let update = UpdateProviderRequest {
                     name: format!("bench-{n}"),
-                    config: [("value".to_owned(), value)].into(),
+                    config: [("x-value".to_owned(), value)].into(),
                     ..UpdateProviderRequest::default()
                 };
                 let mut client = ProvidersClient::new(member);

@@ -33,7 +33,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Timeout of status requests by the harness.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 /// The provider setting that holds registers and counters.
-pub(crate) const SETTING: &str = "n";
+pub(crate) const SETTING: &str = "x-n";
 /// Metadata key of the gateway's own error reason.
 const REASON: &str = "evermint-reason";
 
@@ -433,7 +433,7 @@ impl World {
     pub async fn touch(&self, provider: &str) -> bool {
         let request = UpdateProviderRequest {
             name: provider.to_owned(),
-            config: [("touched".to_owned(), self.recorder.now().to_string())].into(),
+            config: [("x-touched".to_owned(), self.recorder.now().to_string())].into(),
             ..UpdateProviderRequest::default()
         };
         let ask = |channel| {

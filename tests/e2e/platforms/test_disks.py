@@ -236,7 +236,7 @@ def test_deletions_are_erased_in_batches_and_at_once_for_a_caller_who_waits(shel
         "--authorization-endpoint http://127.0.0.1:9/auth --token-url http://127.0.0.1:9/token\n"
         """seq 2000 | sed 's/.*/{"user": "u&", "refresh_token": "token-&"}/' > users\n"""
         "evermint connector import app users\n"
-        "evermint provider create gone --type generic --credential KEY=x --config note=a-canary"
+        "evermint provider create gone --type generic --credential KEY=x --config x-note=a-canary"
     )
     wait_for("sled has it", lambda: shell.works("grep -q a-canary d2/raft/db"))
     shell.run("evermint connector disconnect app --user u1; sleep 4")

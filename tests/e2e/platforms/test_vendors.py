@@ -100,6 +100,6 @@ def test_workforce_files_and_watsonx_on_aws_mint_and_an_unused_address_is_refuse
     assert "use VERTEX_BASE_URL" in refusal(
         shell, "evermint provider update g --config endpoint=https://private.example"
     )
-    assert "does not use it" in shell.run(
-        "evermint provider update g --config regoin=eu 2>&1"
+    assert "is no setting of the type" in refusal(
+        shell, "evermint provider update g --config regoin=eu"
     )

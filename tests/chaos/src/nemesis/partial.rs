@@ -210,7 +210,7 @@ async fn slowest_write(world: &World, place: Place, began: Instant) -> Duration 
     while began.elapsed() < duration(world) {
         let request = UpdateProviderRequest {
             name: world.credentials[0].provider.clone(),
-            config: [("touched".to_owned(), world.recorder.now().to_string())].into(),
+            config: [("x-touched".to_owned(), world.recorder.now().to_string())].into(),
             ..UpdateProviderRequest::default()
         };
         let mut client = ProvidersClient::new(world.channel(place));

@@ -323,7 +323,7 @@ impl Ledger {
                     if n >= LINES_MAX {
                         return;
                     }
-                    let line = format!("line-{n}");
+                    let line = format!("x-line-{n}");
                     if write_line(&world, &provider, &line).await {
                         let mut lines = lines.lock().unwrap_or_else(PoisonError::into_inner);
                         lines.insert(line);

@@ -102,7 +102,7 @@ async fn a_backup_of_a_cluster_under_load_is_restored_elsewhere() {
     for (writer, acknowledged) in acknowledged.iter().enumerate() {
         let name = format!("writer-{writer}");
         let provider = providers.iter().find(|p| p.name == name);
-        let value: Option<u64> = provider.and_then(|p| p.config.get("n")?.parse().ok());
+        let value: Option<u64> = provider.and_then(|p| p.config.get("x-n")?.parse().ok());
         assert!(
             value.is_some_and(|value| value + 1 >= *acknowledged),
             "{name} has {value:?} after {acknowledged} acknowledged writes"

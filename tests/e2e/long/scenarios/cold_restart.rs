@@ -47,7 +47,7 @@ async fn acknowledged_writes_survive_a_sigkill_of_all_replicas_at_once() {
         let providers = list(cluster.admin(), n).await;
         for (name, value) in &written {
             let provider = providers.iter().find(|p| p.name == *name);
-            let there = provider.and_then(|p| p.config.get("n")?.parse().ok());
+            let there = provider.and_then(|p| p.config.get("x-n")?.parse().ok());
             // The write after the last acknowledged one had been sent, so it may be there.
             assert!(
                 there == Some(*value) || there == Some(*value + 1),
@@ -75,7 +75,7 @@ pub(super) async fn write(
     let create = CreateProviderRequest {
         name: name.clone(),
         r#type: "generic-oauth2".to_owned(),
-        config: [("n".to_owned(), "0".to_owned())].into(),
+        config: [("x-n".to_owned(), "0".to_owned())].into(),
         ..CreateProviderRequest::default()
     };
     client.create_provider(create).await.expect("created");
@@ -83,7 +83,7 @@ pub(super) async fn write(
         acknowledged.fetch_add(1, Ordering::Relaxed);
         let update = UpdateProviderRequest {
             name: name.clone(),
-            config: [("n".to_owned(), n.to_string())].into(),
+            config: [("x-n".to_owned(), n.to_string())].into(),
             ..UpdateProviderRequest::default()
         };
         if client.update_provider(update).await.is_err() {

@@ -273,7 +273,7 @@ async fn release_all(idp: &Idp) {
 async fn acknowledged_write(admin: &Admin, any: &Refreshing) {
     let request = UpdateProviderRequest {
         name: any.provider.clone(),
-        config: [("written_at".to_owned(), unix_ms().to_string())].into(),
+        config: [("x-written_at".to_owned(), unix_ms().to_string())].into(),
         ..UpdateProviderRequest::default()
     };
     let call = async |channel| {

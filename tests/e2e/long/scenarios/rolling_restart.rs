@@ -58,7 +58,7 @@ impl Writer {
             while !stop.load(Ordering::Relaxed) {
                 let request = UpdateProviderRequest {
                     name: provider.clone(),
-                    config: [("written_at".to_owned(), unix_ms().to_string())].into(),
+                    config: [("x-written_at".to_owned(), unix_ms().to_string())].into(),
                     ..UpdateProviderRequest::default()
                 };
                 let call = async |channel| {

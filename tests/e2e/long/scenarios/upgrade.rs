@@ -68,7 +68,7 @@ async fn two_versions_run_together_and_can_go_back_until_all_are_new() {
         let providers = list(cluster.admin(), n).await;
         let there = providers
             .iter()
-            .map(|p| (p.name.clone(), p.config["n"].clone()));
+            .map(|p| (p.name.clone(), p.config["x-n"].clone()));
         assert_eq!(there.collect::<BTreeMap<_, _>>(), written, "replica {n}");
     }
 }
@@ -150,7 +150,7 @@ async fn write(
         let value = n.to_string();
         let update = UpdateProviderRequest {
             name: name.clone(),
-            config: [("n".to_owned(), value.clone())].into(),
+            config: [("x-n".to_owned(), value.clone())].into(),
             ..UpdateProviderRequest::default()
         };
         let call = async |channel| {

@@ -79,13 +79,13 @@ async fn a_wiped_replica_comes_back_as_a_new_one_by_snapshot() {
     let mut client = ProvidersClient::new(cluster.admin().on(wiped));
     let answer = client.get_provider(request).await.expect("it serves");
     let config = answer.into_inner().provider.expect("a provider").config;
-    assert_eq!(config["n"], (WRITES - 1).to_string());
+    assert_eq!(config["x-n"], (WRITES - 1).to_string());
 }
 
 async fn count(cluster: &Cluster, n: u64) {
     let update = UpdateProviderRequest {
         name: "counter".to_owned(),
-        config: [("n".to_owned(), n.to_string())].into(),
+        config: [("x-n".to_owned(), n.to_string())].into(),
         ..UpdateProviderRequest::default()
     };
     let call = async |channel| {
