@@ -1,4 +1,4 @@
-"""The default credentials of Google's and Azure's SDKs yield placeholders, unless the program has an identity of its own."""
+"""The default credentials of Google's and Azure's SDKs yield placeholders, also beside an identity of the host or the user."""
 
 import subprocess
 
@@ -22,6 +22,7 @@ try:
 except anthropic.APIStatusError as error:
     print(error)"""
 ASK_GEMINI = "from google import genai; client = genai.Client({}); client.models.generate_content(model='{}', contents='Hi')"
+GCLOUD_LOGIN = '{"type": "authorized_user", "client_id": "gcloud", "client_secret": "made-up", "refresh_token": "of-ann"}'
 AZURE_TOKEN = "from azure.identity import *; print(DefaultAzureCredential().get_token('https://cognitiveservices.azure.com/.default').token)"
 
 
@@ -42,7 +43,7 @@ def test_googles_default_credentials_are_the_placeholder_and_the_project(sandbox
     assert not done.stderr
 
 
-def test_a_hosts_own_metadata_service_is_kept_with_a_warning(sandbox):
+def test_the_provider_replaces_a_hosts_own_metadata_service(sandbox):
     class Metadata(MockHandler):
         def do_GET(self):
             body = {"access_token": "of-the-host", "expires_in": 3600, "email": "vm@example.com", "scopes": []}
@@ -52,25 +53,23 @@ def test_a_hosts_own_metadata_service_is_kept_with_a_warning(sandbox):
     with MockServer(("127.0.0.1", 0), Metadata) as server:
         address = f"127.0.0.1:{server.server_port}"
         done = python(sandbox, GOOGLE_TOKEN, GCE_METADATA_HOST=address, GCE_METADATA_IP=address)
-    assert done.stdout.startswith("of-the-host ")
-    assert "finds the metadata service in GCE_METADATA_HOST first" in done.stderr
+    assert done.stdout.startswith("default-OPENSHELL-RESOLVE-ENV-")
 
 
 @pytest.mark.parametrize(
     ("api", "file", "text"),
     [
-        ("google", ".config/gcloud/application_default_credentials.json", "{}"),
+        ("google", ".config/gcloud/application_default_credentials.json", GCLOUD_LOGIN),
         ("azure", ".azure/azureProfile.json", '{"subscriptions": [{"tenantId": "contoso"}]}'),
         ("azure", ".azd/auth.json", '{"auth": {"account": {"currentUser": {"homeAccountId": "ann"}}}}'),
     ],
 )
-def test_a_persons_login_is_reported_unless_the_program_is_isolated(sandbox, api, file, text):
+def test_the_provider_comes_before_a_persons_login(sandbox, api, file, text):
     sandbox.attach(api)
     sandbox.write(file, text)
-    warning = python(sandbox, "", interpreter="python3").stderr
-    assert f"finds your login in {sandbox.home}" in warning
-    assert "--isolate" in warning
-    assert "your login" not in python(sandbox, "", ["--isolate"], interpreter="/usr/bin/python3").stderr
+    done = python(sandbox, GOOGLE_TOKEN if api == "google" else AZURE_TOKEN)
+    assert "openshell:resolve:env:" in done.stdout.lower().replace("-", ":")
+    assert not done.stderr
 
 
 def test_the_limit_on_models_applies_to_default_credentials(sandbox):
@@ -100,7 +99,7 @@ def test_a_chosen_region_counts_unless_the_operator_has_set_one(sandbox, choice,
     assert ("europe-west4, but provider google has the region eu" in warnings) == bool(of_operator)
 
 
-@pytest.mark.parametrize(("setting", "expected"), [("note=none", "europe-west4"), ("region=us-central1", "us-central1")])
+@pytest.mark.parametrize(("setting", "expected"), [("x-note=none", "europe-west4"), ("region=us-central1", "us-central1")])
 def test_the_default_region_counts_only_if_the_operator_has_set_it(sandbox, setting, expected):
     sandbox.attach("google")
     sandbox.evermint(f"provider update google --config {setting}")
@@ -108,18 +107,19 @@ def test_the_default_region_counts_only_if_the_operator_has_set_it(sandbox, sett
     assert world.regions == {expected}
 
 
-def test_a_program_that_passes_the_placeholder_keeps_its_region(sandbox):
+def test_the_operators_region_holds_for_a_program_that_passes_the_placeholder(sandbox):
     sandbox.attach("google")
     sandbox.evermint("provider update google --config region=eu")
     arguments = "region='global', access_token=__import__('os').environ['VERTEX_AI_TOKEN']"
     assert "has the region eu" in python(sandbox, ASK_CLAUDE.format(arguments, CLAUDE)).stderr
-    assert world.regions == {"global"}
+    assert world.regions == {"eu"}
 
 
 @pytest.mark.parametrize("limit", ["", "--limit-models"])
 @pytest.mark.parametrize("variables", [{}, {"GOOGLE_CLOUD_PROJECT": "other"}], ids=["vertex", "gemini-api"])
 def test_an_interaction_gets_the_routes_model_in_a_region_that_serves_it(sandbox, limit, variables):
     sandbox.attach("google")
+    sandbox.evermint("provider update google --config project=project-7")
     sandbox.evermint(f"inference set --provider google --model {GEMINI} {limit}")
     python(sandbox, "from google import genai; client = genai.Client(); client.interactions.create(model='any', input='Hi')", **variables)
     assert (world.models, world.regions) == ({GEMINI}, {"global"})
@@ -132,10 +132,10 @@ import os; print(os.environ["AZURE_OPENAI_AD_TOKEN"])
 try:
     DefaultAzureCredential().get_token("https://vault.azure.net/.default")
 except Exception as error:
-    print("the next source is tried" if "AzureCliCredential" in str(error) else error)"""
+    print("AzureCliCredential" in str(error), "AZURE_TOKEN_CREDENTIALS=dev" in str(error))"""
     found, expected, for_vault = python(sandbox, AZURE_TOKEN + other).stdout.splitlines()
     assert found == expected
-    assert for_vault == "the next source is tried"
+    assert for_vault == "False True", "the login of az is not tried, and the error says how to get it"
 
 
 def test_langchain_takes_a_token_provider_with_the_line_of_the_manual(sandbox):
