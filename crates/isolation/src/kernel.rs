@@ -2,10 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::os::fd::AsRawFd as _;
 use std::path::Path;
 
-use rustix::fs::CWD;
-use rustix::mount::{MoveMountFlags, OpenTreeFlags, move_mount, open_tree};
+use rustix::fs::{CWD, StatVfsMountFlags, fstatvfs};
+use rustix::mount::{
+    MountFlags, MoveMountFlags, OpenTreeFlags, mount_remount, move_mount, open_tree,
+};
 use rustix::thread::{
     CapabilitySet, CapabilitySets, UnshareFlags, set_capabilities, set_no_new_privs,
 };
@@ -101,7 +104,18 @@ pub fn pin(path: &Path) -> io::Result<()> {
         open_tree(CWD, path, flags)
     })?;
     let flags = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH;
-    Ok(move_mount(mount, "", CWD, path, flags)?)
+    move_mount(&mount, "", CWD, path, flags)?;
+
+    // A bubblewrap inside the sandbox, such as Codex's, remounts whatever lacks these flags. It
+    // would follow the link, and fail.
+    let mut flags = MountFlags::BIND | MountFlags::RDONLY | MountFlags::NOSUID | MountFlags::NODEV;
+    let inherited = fstatvfs(&mount)?.f_flag;
+    flags.set(
+        MountFlags::NOEXEC,
+        inherited.contains(StatVfsMountFlags::NOEXEC),
+    );
+    let mounted = format!("/proc/self/fd/{}", mount.as_raw_fd());
+    Ok(mount_remount(mounted, flags, "")?)
 }
 
 /// Drops the capability that [`pin`] needs, for the calling thread and everything that it

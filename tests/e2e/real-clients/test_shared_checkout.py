@@ -108,6 +108,13 @@ def test_the_end_of_one_run_lifts_no_protection_of_another(laptop):
     assert laptop.run(f"{IS_RESTORED}; {settings}") == ".\nvi\n"
 
 
+@pytest.mark.parametrize("mount", ["--bind", "--ro-bind"])
+def test_a_program_can_start_a_sandbox_of_its_own(laptop, mount):
+    """Codex runs each of its commands in one."""
+    nested = f"bwrap --unshare-user {mount} / / --dev /dev git config core.bare"
+    assert laptop.run(isolated(nested)) == "false\n"
+
+
 def test_git_works_after_a_crash_and_the_next_run_cleans_up(laptop):
     with stepwise(laptop) as agent:
         step(agent, PLANT)
