@@ -67,11 +67,11 @@ def test_plain_http_reaches_only_the_listed_network(sandbox, model_hosts):
 
     route = "inference set --provider ollama --model m"
     assert call() == "served 10.9.0.2:11434/v1/chat/completions"
-    sandbox.evermint(f"{route} --url http://outside.test:11434")
+    sandbox.evermint(f"{route} --url http://outside.test:11434 --credential-key OPENAI_API_KEY")
     assert "routes.allow_http_networks" in call()
     with pytest.raises(AssertionError, match="allow_http_networks"):
-        sandbox.evermint(f"{route} --url http://10.8.0.2:11434")
+        sandbox.evermint(f"{route} --url http://10.8.0.2:11434 --credential-key OPENAI_API_KEY")
 
     sandbox.evermint("provider update ollama --config base_url=http://inside.test:11434")
-    sandbox.evermint(route)
+    sandbox.evermint(f"{route} --url http://inside.test:11434 --credential-key OPENAI_API_KEY")
     assert call() == "served inside.test:11434/v1/chat/completions"

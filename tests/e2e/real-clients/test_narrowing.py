@@ -201,7 +201,7 @@ def test_an_issuer_that_grants_more_gives_the_sandbox_nothing_and_keeps_the_gran
     crm(sandbox, ["read", "write"])
     run(sandbox, "sandbox attach agent-1 crm")
     world.grant.ignores_scope = True
-    done = call(sandbox, "sandbox attach agent-1 crm --narrow scope=read")
+    done = call(sandbox, "sandbox attach agent-1 crm --narrow scope=read --narrow by=grant")
     assert done.returncode == 1
     assert "granted more than was asked for: scope write" in done.stderr
     assert served(sandbox) == []
@@ -234,7 +234,7 @@ def test_wrong_input_gets_a_clear_error_and_changes_nothing(sandbox):
         assert show(sandbox, "sandbox get agent-1 --consistent")["sandbox"]["providers"] == []
     assert "~" not in run(sandbox, "provider refresh status --output json")
     run(sandbox, "sandbox attach agent-1 github --narrow repositories=api")
-    assert "detach" in call(sandbox, "sandbox attach agent-1 github --variable GITHUB_TOKEN=OTHER").stderr
+    assert "repositories=api" in run(sandbox, "sandbox attach agent-1 github --variable GITHUB_TOKEN=OTHER")
     run(sandbox, "sandbox attach agent-1 github")
     assert [world.reach[token]["repositories"] for token in served(sandbox)] == [["api"]]
 
@@ -283,7 +283,7 @@ def test_fifty_narrowings_of_a_single_use_grant_outlive_their_leaders(sandbox, s
     crm(sandbox, names, options="--max-lifetime 40s --refresh-before 20s")
     for name in names:
         run(sandbox, f"sandbox create {name}")
-        run(sandbox, f"sandbox attach {name} crm --narrow scope={name}")
+        run(sandbox, f"sandbox attach {name} crm --narrow scope={name} --narrow by=grant")
     grant, kills = world.grant, []
 
     def kill_leader():

@@ -132,8 +132,8 @@ def test_each_operation_arrives_as_it_does_directly(sandbox, site, setup):
         for request in arrived:
             tokens = {request["headers"][h].removeprefix("Bearer ") for h in CREDENTIAL_HEADERS if h in request["headers"]}
             assert tokens and tokens <= live, name
-        # No single region serves the Interactions API, so a route sends it to `global`.
-        if name.startswith("interactions.") and setup.route is not None:
+        # No single region serves the Interactions API, so a route sends it to `global` unless the user has chosen a region.
+        if name.startswith("interactions.") and setup.route is not None and not start:
             expected = [at_global(request) for request in expected]
         if found := difference(expected, arrived):
             differing[name] = f"{found}; {outcome}"
@@ -184,18 +184,18 @@ with contextlib.suppress(Exception):
 
 
 @pytest.mark.parametrize(
-    ("model", "switch", "options", "remedy"),
+    ("model", "switch", "options", "is_kept"),
     [
-        (CLAUDE, "CLAUDE_CODE_USE_VERTEX=1", [], "unset CLAUDE_CODE_USE_VERTEX"),
-        (CLAUDE, "CLAUDE_CODE_USE_BEDROCK=true", [], "unset CLAUDE_CODE_USE_BEDROCK"),
-        (GEMINI, "GOOGLE_GENAI_USE_GCA=true", [], "unset GOOGLE_GENAI_USE_GCA"),
-        (None, "CLAUDE_CODE_USE_VERTEX=1", [], None),
-        (CLAUDE, "CLAUDE_CODE_USE_VERTEX=1", ["--metadata", "google"], None),
-        (CLAUDE, "CLAUDE_CODE_USE_VERTEX=0", [], None),
+        (CLAUDE, "CLAUDE_CODE_USE_VERTEX=1", [], False),
+        (CLAUDE, "CLAUDE_CODE_USE_BEDROCK=true", [], False),
+        (GEMINI, "GOOGLE_GENAI_USE_GCA=true", [], False),
+        (None, "CLAUDE_CODE_USE_VERTEX=1", [], True),
+        (CLAUDE, "CLAUDE_CODE_USE_VERTEX=1", ["--metadata", "google"], False),
+        (None, "CLAUDE_CODE_USE_VERTEX=1", ["--metadata", "google"], True),
     ],
 )
-def test_a_switch_that_bypasses_the_provider_causes_a_warning(sandbox, model, switch, options, remedy):
+def test_a_switch_that_would_lead_around_a_route_is_removed(sandbox, model, switch, options, is_kept):
     sandbox.attach("google", model)
     name, value = switch.split("=")
-    said = subprocess.run(**sandbox.agent_run("true", options=options, **{name: value}), capture_output=True, text=True, check=True).stderr
-    assert remedy in said if remedy else name not in said
+    variables = sandbox.run("env", options=options, **{name: value}).splitlines()
+    assert (switch in variables) == is_kept

@@ -37,6 +37,7 @@ def test_sdk(sandbox, name, api, model):
 )
 def test_googles_clients_use_the_route_although_the_user_has_settings_for_vertex(sandbox, command):
     sandbox.attach("google", GEMINI)
+    sandbox.evermint("provider update google --config project=project-7")
     users = {"GOOGLE_GENAI_USE_VERTEXAI": "true", "GOOGLE_CLOUD_PROJECT": "other", "GOOGLE_CLOUD_LOCATION": "eu"}
     assert world.receipt in sandbox.run(*command, **users)
 

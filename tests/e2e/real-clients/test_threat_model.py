@@ -97,26 +97,28 @@ def test_the_key_arrives_only_in_its_header(sandbox, key, api):
 
 
 @both_ways
-@pytest.mark.parametrize("action", ["report", "block"])
-def test_an_echoed_key_is_reported_or_blocked(sandbox, key, api, action):
+@pytest.mark.parametrize("options", [[], ["--echoed-tokens", "block"]], ids=["default", "block"])
+def test_an_echoed_key_is_replaced_or_blocked(sandbox, key, api, options):
     world.response = {"your_key": key}
-    done = attempt(sandbox, chat(api), options=["--echoed-tokens", action])
+    done = attempt(sandbox, chat(api), options=options)
 
     assert len(world.recorded) == 1
-    assert (key in done.stdout) == (action == "report")
-    assert "WARN" in done.stderr
+    assert key not in done.stdout
+    assert ("your_key" in done.stdout and "[200 ]" in done.stdout) == (not options)
+    assert ("WARN" in done.stderr) == bool(options)
     assert key not in done.stderr
 
 
 @pytest.mark.usefixtures("key")
-def test_the_proxy_reaches_neither_the_cluster_nor_the_agent(sandbox):
+def test_the_proxy_reaches_neither_the_cluster_nor_the_agents_metadata(sandbox):
     port = GATEWAYS[0].rpartition(":")[2]
     hosts = ["127.0.0.1", "localhost", "2130706433", "[::ffff:127.0.0.1]"]
     calls = [f"--noproxy '' 'http://{host}:{port}/v1/providers'" for host in hosts]
     assert attempt(sandbox, *calls).stdout.count("[403 local-address]") == len(hosts)
 
     to_itself = "--noproxy '' --header 'Metadata-Flavor: Google' \"http://${HTTPS_PROXY##*[/@]}/computeMetadata/v1/\""
-    assert "[403 local-address]" in attempt(sandbox, to_itself, options=["--allow-local", "127.0.0.0/8"]).stdout
+    # Only the routes answer there.
+    assert "[404 no-such-call]" in attempt(sandbox, to_itself, options=["--allow-local", "127.0.0.0/8"]).stdout
 
 
 @both_ways

@@ -146,9 +146,11 @@ def test_commands_give_the_same_result_inside(laptop, case):
     assert outside.stdout.strip()
     assert inside.stdout == outside.stdout
     assert inside.stderr == outside.stderr
-    assert not laptop.run(
+    changed = laptop.run(
         r"find . -mindepth 1 \( -path ./work -o -path ./.evermint \) -prune -o -cnewer work/started -print"
     )
+    # The temporary home was below these.
+    assert set(changed.split()) <= {"./.local/state", "./.local/state/evermint", "./.local/state/evermint/homes"}
 
 
 def test_the_secrets_beside_the_tools_are_hidden_and_the_tools_are_read_only(laptop):
@@ -158,4 +160,4 @@ def test_the_secrets_beside_the_tools_are_hidden_and_the_tools_are_read_only(lap
 
     start = "mkdir -p work/empty; cd work/empty; . ~/miniforge3/bin/activate data; "
     assert laptop.run(start + isolated(search)) == "0\n"
-    assert laptop.run(start + isolated("find ~ -type f -writable")) == f"{laptop.home}/.gitconfig\n"
+    assert laptop.run(start + isolated("find ~ -path ~/work/empty -prune -o -type f -writable -print")) == f"{laptop.home}/.gitconfig\n"

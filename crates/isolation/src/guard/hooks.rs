@@ -15,7 +15,7 @@ use std::path::Path;
 use crate::git::ActiveSetting;
 use crate::home;
 use crate::mounts::{Mount, Mounts};
-use crate::paths::{entries, resolve};
+use crate::paths::{entries, read_regular, resolve};
 use crate::project::Project;
 
 /// The script takes the role of each of these hooks, unless the repository has its own.
@@ -40,7 +40,6 @@ pub(super) fn add_checks<'a>(
         .into_iter()
         .chain(protected.filter(|path| !path.starts_with(".git")));
     let lines = Vec::from_iter(lines.map(|path| [path.as_os_str().as_bytes(), b"\n"].concat()));
-    let ignored = [HOOKS[0], HOOKS[1], PATHS_FILE, ".gitignore\n"].join("\n");
 
     // Husky regenerates this directory during every `npm install`, and fails if it cannot. So its
     // copy is writable.
@@ -70,7 +69,7 @@ pub(super) fn add_checks<'a>(
         }
 
         create_new(&copy.join(PATHS_FILE), &lines.concat())?;
-        create_new(&copy.join(".gitignore"), ignored.as_bytes())?;
+        create_new(&copy.join(".gitignore"), ignore_rules().as_bytes())?;
         for name in HOOKS {
             create_new(&copy.join(name), SCRIPT.as_bytes())?;
         }
@@ -91,6 +90,21 @@ fn create_new(path: &Path, content: &[u8]) -> io::Result<()> {
     }
     fs::write(path, content)?;
     fs::set_permissions(path, Permissions::from_mode(0o755))
+}
+
+/// Keeps the checks out of `git status` if the hooks are in the working tree.
+fn ignore_rules() -> String {
+    [HOOKS[0], HOOKS[1], PATHS_FILE, ".gitignore\n"].join("\n")
+}
+
+/// Whether `path` is one of the files that [`add_checks`] adds. A copy of the repository that the
+/// command makes has them too.
+pub(super) fn is_check(path: &Path) -> bool {
+    read_regular(path).is_ok_and(|content| {
+        path.ends_with(PATHS_FILE)
+            || content == SCRIPT.as_bytes()
+            || content == ignore_rules().as_bytes()
+    })
 }
 
 /// Copies a tree without following links.

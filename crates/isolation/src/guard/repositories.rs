@@ -23,6 +23,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Scope;
 use super::config::Configs;
+use super::hooks::is_check;
 use super::scan::{self, Found};
 use crate::git::{self, CONFIG_FILES};
 use crate::mounts::{Mount, Mounts};
@@ -371,7 +372,10 @@ impl Repositories {
             }
         } else if !self.is_read_only(&hooks) {
             for hook in entries(&hooks).map(|entry| entry.path()) {
-                if !is_inert(&hook) && is_new(&hook) {
+                if is_inert(&hook) || !is_new(&hook) {
+                    continue;
+                }
+                if !is_check(&hook) || Entry::at(&hook).and_then(|entry| entry.remove()).is_err() {
                     scope.quarantine(&hook);
                 }
             }
