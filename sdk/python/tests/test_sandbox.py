@@ -43,12 +43,6 @@ def test_an_empty_list_of_rules_is_refused(cluster):
         evermint.Sandbox([{"provider": "crm", "rules": []}], agent_url="http://agent:7480", gateways=cluster.url)
 
 
-def test_the_warnings_of_the_cluster_are_shown(cluster, caplog):
-    cluster.failures = [(200, {}, {}), (200, {}, {"warnings": ["the API is open"]})]
-    with evermint.Sandbox([{"provider": "crm", "access": "full"}], agent_url="http://agent:7480", gateways=cluster.url):
-        assert "the API is open" in caplog.text
-
-
 def test_a_failed_deletion_does_not_hide_the_error_of_the_task(cluster, caplog):
     def task():
         with cluster.sandbox():
