@@ -17,7 +17,8 @@ async fn replicas_that_are_300_ms_apart_serve_reads_keep_their_leader_and_replac
     // Longer than `max_staleness`.
     let began = Instant::now();
     while began.elapsed() < Duration::from_secs(20) {
-        let (value, asked) = (format!("{:?}", began.elapsed()), Instant::now());
+        let value = format!("key-{}", began.elapsed().as_micros());
+        let asked = Instant::now();
         fixture.set_token(leader, &value).await;
         let written = asked.elapsed();
         assert!(written >= ROUND_TRIP, "{written:?}: nothing was delayed");

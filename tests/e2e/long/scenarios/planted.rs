@@ -196,7 +196,7 @@ async fn static_values(site: &mut Site) {
     let (seen, _) = site.run_watched(&create, &stdin).await;
     assert!(seen.is_empty(), "{seen:?} on the command line");
     // Control: a secret that is given as plain text is found on the command line.
-    let in_the_clear = format!("--credential=D_KEY={plain}");
+    let in_the_clear = format!("--add-credential=D_KEY={plain}");
     let update = [
         "provider",
         "update",
