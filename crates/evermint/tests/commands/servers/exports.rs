@@ -38,6 +38,24 @@ async fn an_export_applies_although_the_setting_for_a_server_names_a_second_rout
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_export_names_the_key_that_a_route_had_before_a_second_one_was_added() {
+    let team = Team::start().await;
+    team.create(&format!(
+        "--type openai --config base_url={GATEWAY} --add-credential CORP_KEY=old"
+    ));
+    team.ok(CHAT);
+    team.ok("provider update llm --add-credential TEAM_KEY=team");
+
+    let exported = team.ok("export").out;
+    assert!(exported.contains("credential_key: CORP_KEY"), "{exported}");
+    team.0.write("file.yaml", &exported);
+    let keys = "LLM_CORP_KEY=old LLM_TEAM_KEY=team";
+    team.ok(&format!("{keys} diff -f file.yaml"));
+    team.ok(&format!("{keys} apply -f file.yaml --workspace elsewhere"));
+    team.0.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_export_applies_although_routes_name_a_removed_credential() {
     let team = Team::start().await;
     team.create("--type openai --credential OPENAI_API_KEY=old --add-credential TEAM_KEY=team");

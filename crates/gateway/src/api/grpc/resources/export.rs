@@ -137,7 +137,9 @@ fn exported(
         }
         Stored::Route(stored) => {
             allow::<v1::ListRoutesRequest>(call)?;
-            let declared = resource.route.insert(route(state, stored));
+            let declared = resource
+                .route
+                .insert(route(state, operations.catalog(), stored));
             if let Some(provider) = state.providers.get(&stored.provider) {
                 let draft = Draft::in_state(state, operations.catalog(), provider);
                 let name = &stored.name;
@@ -361,13 +363,29 @@ fn refresh(
     })
 }
 
-pub(super) fn route(state: &State, route: &Route) -> v1::SetRouteRequest {
+pub(super) fn route(state: &State, catalog: &Catalog, route: &Route) -> v1::SetRouteRequest {
+    // Among several credentials, a new route gets only a declared one without naming it.
+    let needs_key = state
+        .providers
+        .get(&route.provider)
+        .is_some_and(|provider| {
+            let entry = catalog.for_type(state, &provider.workspace, &provider.kind);
+            let chosen = entry.zip(route.token(provider));
+            provider.credentials.len() > 1
+                && chosen
+                    .is_some_and(|(entry, key)| !names::is_variable(entry.profile(), key.as_str()))
+        });
+
     let route = encode::route(state, route);
     v1::SetRouteRequest {
         workspace: String::new(),
         name: route.name,
         provider: route.provider,
-        credential_key: route.credential_key,
+        credential_key: if needs_key {
+            route.effective_credential_key
+        } else {
+            route.credential_key
+        },
         model: route.model,
         timeout_secs: route.timeout_secs,
         limit_models: route.limit_models,

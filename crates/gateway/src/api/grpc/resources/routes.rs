@@ -224,10 +224,10 @@ impl Run<'_> {
         let state = operations.replica.latest();
         let old = self.stored_route(&self.routes.before, &name);
         if let Some(written) = self.stored_route(&state, &name) {
-            let new = export::route(&state, written);
+            let new = export::route(&state, operations.catalog(), written);
             match old {
                 Some(old) => {
-                    let mut old_fields = export::route(&state, old);
+                    let mut old_fields = export::route(&state, operations.catalog(), old);
                     if written.is_pinned && old.credential.is_none() {
                         old_fields.credential_key.clone_from(&new.credential_key);
                     }
