@@ -271,9 +271,7 @@ async fn find_on_this_machine(
                 && !others.is_empty()
                 && profile.credential_for(&server.key.parse()?).is_some();
 
-            // A new base URL would stop the routes of the other keys.
-            let has_used_others = others.iter().any(|c| !c.destinations.is_empty());
-            if (is_added || (has_own_setting && has_used_others))
+            if (is_added || (has_own_setting && use_base_url(&args.name, &others, client).await))
                 && provider.config.get(&server.setting) != Some(&url)
             {
                 found.config.remove(&server.setting);
@@ -293,6 +291,22 @@ async fn find_on_this_machine(
         .find()?
         .map(Existing::from_grant)
         .unwrap_or_default())
+}
+
+/// Whether a new base URL of `provider` could stop calls with one of its `keys`. It does not affect
+/// a key that only routes with their own URL send.
+async fn use_base_url(provider: &str, keys: &[&v1::Credential], client: &ClientContext) -> bool {
+    // An update does not need the scope `inference:read`.
+    let routes = crate::inference::all(client).await;
+    let has_plain_route = |key: &v1::Credential| match &routes {
+        Ok(routes) => routes.iter().any(|route| {
+            route.provider == provider
+                && route.url.is_empty()
+                && route.effective_credential_key == key.key
+        }),
+        Err(_) => !key.destinations.is_empty(),
+    };
+    (keys.iter()).any(|key| key.destinations != key.route_only_destinations || has_plain_route(key))
 }
 
 async fn refreshes(name: &str, client: &ClientContext) -> Result<Vec<v1::RefreshStatus>> {

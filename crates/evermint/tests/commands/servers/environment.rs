@@ -173,6 +173,26 @@ async fn a_key_gets_its_base_url_although_a_setting_names_the_same_server() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_header_key_of_a_route_with_a_url_does_not_keep_a_key_from_its_base_url() {
+    let team = Team::start().await;
+    team.create(&format!(
+        "--type openai --credential OPENAI_API_KEY=old --add-credential TEAM_KEY=team \
+         --config server.OPENAI_API_KEY={GATEWAY}"
+    ));
+    team.ok(&format!(
+        "{CHAT} --url {GATEWAY} --header x-team:{{TEAM_KEY}}"
+    ));
+
+    team.ok(
+        "OPENAI_API_KEY=new OPENAI_BASE_URL=https://eu.corp.example/v1 \
+         provider update llm --from-existing",
+    );
+    assert_eq!(Vec::from_iter(team.hosts_with("new")), ["eu.corp.example"]);
+    assert_eq!(team.hosts_with("team"), BTreeSet::new());
+    team.0.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_header_key_of_a_stopped_route_does_not_keep_a_key_from_its_base_url() {
     const OTHER: &str = "https://eu.corp.example/v1";
     let team = Team::start().await;
