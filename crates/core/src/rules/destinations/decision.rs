@@ -342,7 +342,17 @@ impl Change<'_> {
             let (server, is_new) = (self.new.own_server(key)?, false);
             return Some(Address { server, is_new });
         }
-        if !self.after.gives_address(key, self.supplied) {
+
+        // A profile is no address for a key that has no host, and would get none if it were added.
+        let servers = &self.before.provider.servers;
+        let old = servers.get(key);
+        let stays_unused = old.is_some_and(KeyServer::is_empty)
+            && (self.new).is_nowhere(&self.new.described_server(key, servers));
+        let supplied = Supplied {
+            has_profile: self.supplied.has_profile && !stays_unused,
+            ..self.supplied.clone()
+        };
+        if !self.after.gives_address(key, &supplied) {
             return None;
         }
 
@@ -371,8 +381,7 @@ impl Change<'_> {
         given.provider.config.clone_from(stored);
 
         // A profile in the same files has kept its new hosts from the old value.
-        let old = self.before.provider.servers.get(key);
-        let has_new_profile = self.supplied.has_profile
+        let has_new_profile = supplied.has_profile
             && old.is_some_and(|old| *old != server && self.new.includes_all(&server, old));
         let is_new = has_new_host
             || has_new_profile

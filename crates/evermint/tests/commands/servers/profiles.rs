@@ -84,6 +84,28 @@ async fn a_profile_does_not_give_the_providers_host_a_key_that_has_its_own_serve
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_file_with_the_profile_does_not_give_the_vendor_a_rotated_key_that_had_no_host() {
+    let team = Team::start().await;
+    let file = format!(
+        "profiles: [{{id: acme, credentials: [{{name: key, env_vars: [KEY], auth_style: bearer}}], \
+           endpoints: [{{host: api.acme.example, port: 443}}], \
+           inference: [{{base_url: 'https://api.acme.example/v1', protocols: [openai_chat_completions]}}]}}]\n\
+         providers: [{{name: llm, type: acme, credentials: {{KEY: {{env: KEY}}, SPARE: {{env: SPARE}}}}, \
+           extra_credentials: [SPARE]}}]\n\
+         routes: [{{provider: llm, model: m, url: '{GATEWAY}', credential_key: KEY}}]\n\
+         sandboxes: [{{name: box, providers: [llm]}}]\n"
+    );
+    team.0.write("file.yaml", &file);
+
+    for spare in ["first", "second"] {
+        team.ok(&format!("KEY=own SPARE={spare} apply -f file.yaml"));
+        assert_eq!(team.routes(), ["inference.local own llm.corp.example"]);
+        assert_eq!(team.hosts_with(spare), BTreeSet::new(), "{spare}");
+    }
+    team.0.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn replacing_a_profile_of_the_platform_by_a_file_is_announced() {
     let team = Team::start().await;
     let profile = |host: &str| format!("{{id: crm, endpoints: [{{host: {host}, port: 443}}]}}");
