@@ -237,6 +237,7 @@ impl<'s> Operator<'s> {
             server: self.server,
             is_token: false,
             is_introduced: true,
+            former_home: None,
         };
         let pairs = watch::pairs(&self.shell.bundle().await);
         tally.pairs += pairs.len();

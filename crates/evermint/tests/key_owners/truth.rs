@@ -82,6 +82,8 @@ pub(crate) struct Key {
     pub(crate) is_token: bool,
     /// Whether the user has said where it belongs, by a route or by the provider's address.
     pub(crate) is_introduced: bool,
+    /// The provider's address that a file has removed. The key stays there.
+    pub(crate) former_home: Option<Server>,
 }
 
 impl Key {
@@ -131,7 +133,7 @@ impl Truth {
         }
 
         // The name of a resource does not tell its cloud.
-        if let Some(home @ Server::Resource(resource, _)) = self.home
+        if let Some(home @ Server::Resource(resource, _)) = self.home.or(key.former_home)
             && is_at_azure
             && host.starts_with(&format!("{resource}."))
             && !has_route
@@ -149,6 +151,7 @@ impl Truth {
         let mut followed = self
             .home
             .into_iter()
+            .chain(key.former_home)
             .chain(self.routes.values().map(|route| route.server));
         !key.is_introduced && followed.any(|server| server.hosts().iter().any(|own| own == host))
     }

@@ -96,6 +96,7 @@ impl<'s> User<'s> {
                 server,
                 is_token,
                 is_introduced: true,
+                former_home: None,
             },
         );
         if matches!(server, Server::Vendor(_)) || is_token || !self.dice.one_in(3) {
@@ -185,6 +186,7 @@ impl<'s> User<'s> {
                 server,
                 is_token: false,
                 is_introduced,
+                former_home: None,
             },
         );
         self.shell.run(&format!(
@@ -386,13 +388,9 @@ impl<'s> User<'s> {
             let home = self.truth.home.take();
             self.settings.clear();
             self.truth.routes.retain(|_, route| route.has_url);
-            for key in self
-                .truth
-                .keys
-                .values_mut()
-                .filter(|key| Some(key.server) == home)
-            {
-                key.is_introduced = false;
+            for key in self.truth.keys.values_mut() {
+                key.is_introduced &= Some(key.server) != home;
+                key.former_home = home;
             }
         }
         Ok(())
