@@ -2,7 +2,7 @@
 #
 # To skip the compilation, unpack a release archive, and add --build-context archive=DIRECTORY.
 
-FROM rust:1.95-bookworm AS build
+FROM rust:1.100-bookworm AS build
 RUN apt-get update && apt-get install --yes --no-install-recommends python3-venv
 WORKDIR /src
 COPY . .

@@ -21,7 +21,7 @@ jobs:
         part: [tests, compat, timing]
     runs-on: ubuntu-latest
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # Tests use network namespaces, mounts and loop devices.
       options: --privileged --init --volume /dev:/dev
     timeout-minutes: 90
@@ -51,7 +51,7 @@ jobs:
         suite: ${{ fromJSON(needs.suites.outputs.names) }}
     runs-on: ubuntu-latest
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # Tests use network namespaces, mounts and loop devices.
       options: --privileged --init --volume /dev:/dev
     timeout-minutes: 180
@@ -70,6 +70,6 @@ jobs:
     timeout-minutes: 45
     steps:
       - uses: actions/checkout@v4
-      - run: rustup toolchain install 1.95 --profile minimal && rustup default 1.95
+      - run: rustup toolchain install 1.100 --profile minimal && rustup default 1.100
       - uses: Swatinem/rust-cache@v2
       - run: cargo run --locked -- dev --for 30s

@@ -36,7 +36,7 @@ jobs:
     timeout-minutes: 180
     steps:
       - uses: actions/checkout@v4
-      - run: rustup toolchain install 1.95 --profile minimal && rustup default 1.95
+      - run: rustup toolchain install 1.100 --profile minimal && rustup default 1.100
       - run: deploy/package
       - run: tests/e2e/package/smoke target/package/*.tar.gz target/package/*.whl "${GITHUB_REF_NAME#v}"
       - uses: actions/upload-artifact@v4
@@ -104,7 +104,7 @@ jobs:
     timeout-minutes: 180
     steps:
       - uses: actions/checkout@v4
-      - run: rustup toolchain install 1.95 --profile minimal && rustup default 1.95
+      - run: rustup toolchain install 1.100 --profile minimal && rustup default 1.100
       - run: deploy/package
       - run: tests/e2e/package/smoke target/package/*.tar.gz target/package/*.whl "${GITHUB_REF_NAME#v}"
       - uses: actions/upload-artifact@v4

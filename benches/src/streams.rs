@@ -1,6 +1,5 @@
 //! The memory of an agent process through which a large body goes to an API and comes back.
 
-use std::convert::Infallible;
 use std::net::{Ipv4Addr, SocketAddr};
 
 use anyhow::ensure;
@@ -74,7 +73,7 @@ fn streamed(size: usize) -> Body {
         "{:<98}\n\n",
         r#"data: {"choices":[{"delta":{"content":"word"}}],"usage":null}"#
     );
-    let part = Ok::<_, Infallible>(Bytes::from(event.repeat(PART / event.len())));
+    let part = Ok::<_, !>(Bytes::from(event.repeat(PART / event.len())));
     Body::from_stream(stream::repeat(part).take(size / PART))
 }
 

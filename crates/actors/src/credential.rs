@@ -8,7 +8,6 @@
 //! state, and performs the actions that it returns: proposals, journal writes, the mint and the
 //! timer. Each action runs as a task, and its result comes back as another event.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use evermint_core::command::Command;
@@ -372,7 +371,7 @@ async fn watch_priority(
     actor: &ActorRef<CredentialMsg>,
     (id, subject): (&CredentialId, &CredentialId),
     queued_as: Priority,
-) -> Infallible {
+) -> ! {
     loop {
         let rank = app
             .view
@@ -389,7 +388,7 @@ async fn watch_priority(
             Some(Rank {
                 until: Some(until), ..
             }) => tokio::time::sleep(until.since(app.view.now())).await,
-            Some(_) | None => return std::future::pending().await,
+            Some(_) | None => std::future::pending().await,
         }
     }
 }

@@ -5,7 +5,6 @@
 //! most mints wait in a queue and never start, so they never fail. A waiting mint therefore
 //! *offers* its credential to another replica, by proposing `PassCredential`.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use evermint_core::command::{Command, PassCredential};
@@ -37,7 +36,7 @@ pub(crate) async fn offer_during_outage(
     app: &AppState,
     id: &CredentialId,
     priority: Priority,
-) -> Infallible {
+) -> ! {
     let delay = match priority {
         Priority::Awaited | Priority::Scheduled => OFFER_DELAY,
         Priority::Background => BACKGROUND_OFFER_DELAY,

@@ -3,7 +3,6 @@
 //! Only the owner knows that: its issuer is in a lasting outage, or more readers have come than its
 //! rate limit can serve. The mint itself is not dropped.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -57,7 +56,7 @@ async fn answer_readers<F: Future<Output = bool>>(
     app: &AppState,
     credential: &Credential,
     is_futile: impl Fn() -> F,
-) -> Infallible {
+) -> ! {
     loop {
         let announced_at = app.readers.announced_at(&credential.id);
         if is_futile().await {

@@ -1,7 +1,6 @@
 //! A stream of server-sent events that tells an open page when it is outdated. The page then
 //! reloads.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use axum::extract::State;
@@ -41,7 +40,7 @@ pub(crate) async fn stream(State(site): State<Site>, request: Parts) -> Result<R
 
 fn updates(
     changes: BoxStream<'static, StateUpdate>,
-) -> impl Stream<Item = Result<Event, Infallible>> + Send {
+) -> impl Stream<Item = Result<Event, !>> + Send {
     futures::stream::unfold(changes, async |mut changes| {
         tokio::time::sleep(UPDATE_MIN).await;
         let _ = tokio::time::timeout(UPDATE_MAX, changes.next()).await;

@@ -221,8 +221,7 @@ impl Visit {
 
 pub(crate) async fn call<M: Method>(api: LocalChannel, request: M) -> Result<M::Response, Status> {
     let mut grpc = Grpc::new(api);
-    let ready = grpc.ready().await;
-    ready.map_err(|error| Status::unknown(error.to_string()))?;
+    let Ok(()) = grpc.ready().await;
     let path = PathAndQuery::from_static(M::PATH);
     let response = grpc
         .unary(Request::new(request), path, ProstCodec::default())

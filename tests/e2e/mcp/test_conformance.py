@@ -11,7 +11,7 @@ from cluster import GATEWAYS
 
 HERE = Path(__file__).parent
 OTHER_VERSION = os.environ.get("MCP_CONFORMANCE")
-SUITE = [HERE / "conda/bin/node", OTHER_VERSION or HERE / "node_modules/.bin/conformance"]
+SUITE = ["node", OTHER_VERSION or HERE / "node_modules/.bin/conformance"]
 SCENARIOS = re.findall(r"auth/\S+", subprocess.check_output([*SUITE, "list", "--client"], text=True))
 assert OTHER_VERSION or len(SCENARIOS) == 22
 

@@ -2,18 +2,18 @@
 
 import json
 import os
+import shutil
 import subprocess
 from contextlib import suppress
 from pathlib import Path
 
-from guides import ROOT
 from mocks.models import VECTOR
 from mocks.world import world
 from replicas import METADATA_OVERRIDES
 from sandbox import HERE
 
 PROGRAMS = HERE / "frameworks"
-NODE = ROOT / "target/tools/node"
+NODE = Path(shutil.which("node")).resolve().parents[1]
 OLDER, NEWER, HAYSTACK, CREWAI = (PROGRAMS / f"venv-{name}-sdks/bin/python" for name in ("older", "newer", "haystack", "crewai"))
 
 # The provider of each kind of program, and the model of its route, as in the guides.

@@ -4,7 +4,7 @@ use evermint_core::id::ProviderId;
 use evermint_core::mint::FailureClass;
 use evermint_core::port::StateView as _;
 use evermint_core::strategy::ReplayPolicy;
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::SmallRng;
 use rand::seq::{IndexedRandom as _, IteratorRandom as _};
 
@@ -110,10 +110,7 @@ impl Fault {
     /// strike twice.
     pub fn choose_kinds(rng: &mut SmallRng) -> Vec<Self> {
         let count = rng.random_range(1..=5);
-        Self::WEIGHTED
-            .choose_multiple(rng, count)
-            .copied()
-            .collect()
+        Self::WEIGHTED.sample(rng, count).copied().collect()
     }
 }
 

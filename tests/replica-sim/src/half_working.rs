@@ -10,7 +10,7 @@ use evermint_core::priority::READER_WAIT;
 use evermint_core::time::millis;
 use evermint_minter::Config;
 use evermint_seal::Keyring;
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::seq::IndexedRandom as _;
 
 use crate::checks::violated;

@@ -9,7 +9,7 @@ use std::ops::Range;
 use evermint_core::connector::BATCH_MAX;
 use evermint_core::port::StateView as _;
 use evermint_replica::Node;
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::seq::{IndexedRandom as _, SliceRandom as _};
 
 use crate::checks::violated;

@@ -14,7 +14,7 @@ use std::cell::Cell;
 use std::ffi::{c_int, c_long, c_uint, c_void};
 
 use rand::rngs::SmallRng;
-use rand::{RngCore as _, SeedableRng as _};
+use rand::{Rng as _, SeedableRng as _};
 
 use crate::disk::FileOperation;
 use crate::host;

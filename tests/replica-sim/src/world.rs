@@ -9,7 +9,7 @@ use evermint_replica::Node;
 use evermint_seal::Kek;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use tempfile::TempDir;
 use tracing_subscriber::fmt::format::Writer;
 

@@ -29,10 +29,10 @@ impl Block {
         let (parts, _) = bytes.as_chunks::<16>();
         Self {
             vectors: [
-                u8x16::new(parts[0]),
-                u8x16::new(parts[1]),
-                u8x16::new(parts[2]),
-                u8x16::new(parts[3]),
+                u8x16::from_array(parts[0]),
+                u8x16::from_array(parts[1]),
+                u8x16::from_array(parts[2]),
+                u8x16::from_array(parts[3]),
             ],
             len: text.len().min(BLOCK_SIZE),
         }
@@ -41,15 +41,15 @@ impl Block {
     /// The bytes that equal `byte`.
     #[inline(always)]
     pub(crate) fn find(&self, byte: u8) -> u64 {
-        let wanted = u8x16::new([byte; 16]);
-        self.mask(|vector| vector.cmp_eq(wanted))
+        let wanted = u8x16::splat(byte);
+        self.mask(|vector| vector.simd_eq(wanted))
     }
 
     /// The control characters, which a JSON string must not contain.
     #[inline(always)]
     pub(crate) fn controls(&self) -> u64 {
-        let highest = u8x16::new([0x1f; 16]);
-        self.mask(|vector| vector.min(highest).cmp_eq(vector))
+        let highest = u8x16::splat(0x1f);
+        self.mask(|vector| vector.min(highest).simd_eq(vector))
     }
 
     /// The bytes that a backslash escapes. `next_is_escaped` says whether the first byte is one of
@@ -70,7 +70,7 @@ impl Block {
 
     #[inline(always)]
     fn mask(&self, test: impl Fn(u8x16) -> u8x16) -> u64 {
-        let bits = |index: usize| u64::from(test(self.vectors[index]).move_mask() as u16);
+        let bits = |index: usize| u64::from(test(self.vectors[index]).to_bitmask());
         bits(0) | bits(1) << 16 | bits(2) << 32 | bits(3) << 48
     }
 }

@@ -10,7 +10,6 @@
 mod dispatch;
 mod tls;
 
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::{Arc, Once};
 use std::time::Duration;
@@ -365,7 +364,7 @@ impl AgentServer {
             let shared = Arc::clone(&shared);
             async move {
                 let (server, kind) = &*shared;
-                Ok::<_, Infallible>(Box::pin(server.answer(kind, request)).await)
+                Ok::<_, !>(Box::pin(server.answer(kind, request)).await)
             }
         });
         let connection = builder.serve_connection_with_upgrades(TokioIo::new(stream), service);

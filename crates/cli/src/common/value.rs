@@ -318,7 +318,7 @@ pub(crate) fn absolute_moment(text: &str) -> Option<u64> {
     // A date would also be read from a time without an offset, whose hour must not be lost.
     let at = if text.len() == "2026-07-16".len() {
         let date: Date = text.parse().ok()?;
-        date.to_zoned(TimeZone::UTC).ok()?.timestamp()
+        date.to_zoned_datetime(TimeZone::UTC).ok()?.timestamp()
     } else {
         text.parse::<Timestamp>().ok()?
     };

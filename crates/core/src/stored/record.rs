@@ -63,7 +63,7 @@ pub enum Key {
 impl Key {
     /// The encoded key.
     pub fn to_bytes(&self) -> Vec<u8> {
-        postcard::to_stdvec(self).expect("keys are plain data, which postcard always encodes")
+        postcard::to_vec(self).expect("keys are plain data, which postcard always encodes")
     }
 
     /// Decodes a key.

@@ -3,7 +3,6 @@
 //! This uses hyper directly. tonic's own server would put five more layers around each request,
 //! which take an eighth of the time of a token request.
 
-use std::convert::Infallible;
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
@@ -64,7 +63,7 @@ pub(crate) async fn serve<C>(
                 let answer = routes.clone().answer(request.map(Body::new));
                 answer.map(move |mut response| {
                     freshness::report_contact(&replica, response.headers_mut(), may_close);
-                    Ok::<_, Infallible>(response)
+                    Ok::<_, !>(response)
                 })
             });
             let connection = server.serve_connection(TokioIo::new(connection), answer);

@@ -3,7 +3,6 @@
 //! gRPC calls, OAuth token requests and reads of tokens are the frequent ones. They bypass axum's
 //! router, which allocates several times per request.
 
-use std::convert::Infallible;
 use std::sync::{Arc, LazyLock};
 
 use axum::Router;
@@ -35,7 +34,7 @@ use crate::transport::middleware::credentials;
 
 const WATCH_PATH: &str = "/evermint.v1.Bundles/WatchBundle";
 
-type GrpcFuture = BoxFuture<'static, Result<http::Response<tonic::body::Body>, Infallible>>;
+type GrpcFuture = BoxFuture<'static, Result<http::Response<tonic::body::Body>, !>>;
 type GrpcService = Box<dyn Fn(Request) -> GrpcFuture + Send + Sync>;
 
 /// All methods and paths of the API.

@@ -108,7 +108,7 @@ async fn a_confused_token_opens_nothing() {
             kid: Some(kid.to_owned()),
             ..Header::new(Algorithm::HS256)
         };
-        jsonwebtoken::encode(&header, &good, &EncodingKey::from_secret(secret)).unwrap()
+        jsonwebtoken::encode(&header, &good, &EncodingKey::from_secret(secret).unwrap()).unwrap()
     };
     let public = ours.jwk.to_string();
     let no_kid = jsonwebtoken::encode(&Header::new(Algorithm::ES256), &good, &ours.key).unwrap();

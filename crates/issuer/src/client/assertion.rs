@@ -151,7 +151,7 @@ mod tests {
             DecodingKey::from_rsa_pem(account.public_key_pem.as_bytes()).unwrap(),
         );
         // A known attack: the public key is used as an HMAC secret.
-        let key = EncodingKey::from_secret(account.public_key_pem.as_bytes());
+        let key = EncodingKey::from_secret(account.public_key_pem.as_bytes()).unwrap();
         let claims =
             json!({"iss": "robot@x.test", "aud": URL, "scope": "a", "iat": NOW, "exp": NOW + 60});
         let assertion = encode(&Header::new(Algorithm::HS256), &claims, &key).unwrap();

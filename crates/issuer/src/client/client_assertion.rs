@@ -102,7 +102,7 @@ mod tests {
             }
             let pem = key.private_key_pem.expose().as_bytes();
             let key = match algorithm {
-                HS256 => EncodingKey::from_secret(mine.public_key_pem.as_bytes()),
+                HS256 => EncodingKey::from_secret(mine.public_key_pem.as_bytes()).unwrap(),
                 _ => EncodingKey::from_rsa_pem(pem).unwrap(),
             };
             let assertion = encode(&Header::new(algorithm), &claims, &key).unwrap();

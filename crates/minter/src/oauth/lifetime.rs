@@ -116,7 +116,7 @@ fn plausible(seconds: f64) -> Option<Duration> {
 /// Parses an HTTP date ([RFC 9110 §5.6.7](https://www.rfc-editor.org/rfc/rfc9110#section-5.6.7)).
 pub(crate) fn http_date(text: &str) -> Option<SystemTime> {
     let timestamp = DateTimeParser::new().parse_timestamp(text.trim()).ok()?;
-    Some(timestamp.into())
+    timestamp.try_into().ok()
 }
 
 #[cfg(test)]

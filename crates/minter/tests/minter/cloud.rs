@@ -231,7 +231,7 @@ async fn a_signature_is_dated_by_the_issuers_clock_after_a_refusal() {
         let text = seen.header("x-amz-date").unwrap();
         let civil = jiff::civil::DateTime::strptime("%Y%m%dT%H%M%SZ", text).unwrap();
         civil
-            .to_zoned(jiff::tz::TimeZone::UTC)
+            .to_zoned_datetime(jiff::tz::TimeZone::UTC)
             .unwrap()
             .timestamp()
             .as_second()

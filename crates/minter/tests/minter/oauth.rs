@@ -414,7 +414,7 @@ async fn skewed(off: i64) -> (Issuer, Arc<AtomicUsize>) {
     let count = Arc::clone(&refusals);
     let issuer = Issuer::start(Reply::Echo(Arc::new(move |seen: &Seen| {
         let now = jiff::Timestamp::now() + jiff::SignedDuration::from_secs(off);
-        let date = format!("Date: {}\r\n", http_date(now.into()));
+        let date = format!("Date: {}\r\n", http_date(now.try_into().unwrap()));
         let form = seen.form();
         let (token, error) = match form.get("assertion") {
             Some(assertion) => (assertion, "invalid_grant"),

@@ -193,7 +193,7 @@ impl<'a> FileName<'a> {
         let replica = ReplicaId(parts.next()?.parse().ok()?);
 
         let date = jiff::civil::DateTime::strptime(DATE, parts.next()?).ok()?;
-        let date = date.to_zoned(jiff::tz::TimeZone::UTC).ok()?;
+        let date = date.to_zoned_datetime(jiff::tz::TimeZone::UTC).ok()?;
         let date = CalendarMs(u64::try_from(date.timestamp().as_millisecond()).ok()?);
 
         // A name that somebody has extended, as in `-copy`, is not that of a scheduled backup.

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use nfq::{Queue, Verdict};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::Network;
 use crate::error::Error;

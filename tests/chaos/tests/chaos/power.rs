@@ -15,7 +15,7 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 const WRITER: &str = env!("CARGO_BIN_EXE_power-writer");
 

@@ -22,7 +22,7 @@ use evermint_proto::v1::replay_policy::Kind;
 use evermint_proto::v1::{SetRouteRequest, UpdateProviderRequest};
 use futures::FutureExt;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tempfile::TempDir;
 use tokio::sync::Mutex;
 use tokio::task::JoinSet;

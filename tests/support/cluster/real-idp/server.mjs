@@ -32,9 +32,8 @@ const TLS = opt['tls-cert'] !== '';
 const ISSUER = opt.issuer || `${TLS ? 'https' : 'http'}://${opt.host}:${PORT}`;
 if (!/^(127\.|localhost$|\[?::1)/.test(opt.host)) throw new Error('loopback addresses only');
 
-// oidc-provider warns that it wants Node 22; 9.13.3 was tried and works on 20.20 (needs crypto.hash).
 const { warn } = console;
-console.warn = (...a) => { if (!/Unsupported runtime|already parsed request body/.test(a.join(' '))) warn(...a); };
+console.warn = (...a) => { if (!/already parsed request body/.test(a.join(' '))) warn(...a); };
 const { Provider, errors } = await import('oidc-provider');
 const { jwtVerify, decodeJwt } = await import('jose');
 

@@ -9,7 +9,7 @@ use evermint_proto::v1::{
     Bundle, CreateSandboxRequest, GetBundleRequest, WatchBundleRequest, WatchBundleResponse,
 };
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;

@@ -7,7 +7,6 @@
 //! and `echo-head` return the header `authorization` in the body and in a header.
 
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -236,7 +235,7 @@ async fn answer(State(shared): State<Arc<Shared>>, request: Request<Body>) -> Re
         }
         let (begin, end) = shown.as_bytes().split_at(shown.len() - 4);
         let parts = [b"data: ", begin, end, b"\n\n"].map(Bytes::copy_from_slice);
-        let parts = stream::iter(parts.map(Ok::<_, Infallible>));
+        let parts = stream::iter(parts.map(Ok::<_, !>));
         return Body::from_stream(parts).into_response();
     }
     let streamed = body["stream"] == true || path.contains(":stream");
@@ -355,7 +354,7 @@ fn events(shared: &Arc<Shared>, path: &str, special: &str) -> Response {
             counted
                 .produced
                 .fetch_add(block.len() as u64, Ordering::Relaxed);
-            Ok::<_, Infallible>(block.clone())
+            Ok::<_, !>(block.clone())
         });
         return (headers, Body::from_stream(endless)).into_response();
     }
@@ -373,7 +372,7 @@ fn events(shared: &Arc<Shared>, path: &str, special: &str) -> Response {
                 if stalls && at == 1 {
                     std::future::pending::<()>().await;
                 }
-                Ok::<_, Infallible>(event)
+                Ok::<_, !>(event)
             }
         });
     (headers, Body::from_stream(events)).into_response()

@@ -47,9 +47,9 @@ impl ChunkSigner {
         let Signature {
             region, service, ..
         } = signature;
-        let time = signature.time;
-        let key = generate_signing_key(secret_key, time.into(), region, service);
+        let key = generate_signing_key(secret_key, signature.system_time(), region, service);
 
+        let time = signature.time;
         let day = time.strftime("%Y%m%d");
         let time = time.strftime(TIME_FORMAT);
         Self {

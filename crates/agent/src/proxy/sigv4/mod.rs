@@ -153,7 +153,7 @@ impl Signature {
         let time = match time {
             Some(text) => {
                 let time = DateTime::strptime(TIME_FORMAT, text).ok()?;
-                time.to_zoned(TimeZone::UTC).ok()?.timestamp()
+                time.to_zoned_datetime(TimeZone::UTC).ok()?.timestamp()
             }
             None => Timestamp::now(),
         };
@@ -245,6 +245,11 @@ impl Signature {
         signed.map_err(|_| unsupported("one of its signed headers is invalid"))
     }
 
+    fn system_time(&self) -> SystemTime {
+        // `new` admits no time before the epoch.
+        SystemTime::UNIX_EPOCH + self.time.as_duration().unsigned_abs()
+    }
+
     fn settings(&self) -> SigningSettings {
         let mut settings = SigningSettings::default();
         if self.is_for_s3() {
@@ -269,7 +274,7 @@ impl Signature {
             .identity(&identity)
             .region(&self.region)
             .name(&self.service)
-            .time(SystemTime::from(self.time))
+            .time(self.system_time())
             .settings(self.settings())
             .build()?
             .into();

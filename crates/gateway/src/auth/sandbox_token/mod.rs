@@ -534,7 +534,9 @@ mod tests {
             };
             let claims: serde_json::Value = serde_json::from_str(claims).unwrap();
             let key = match alg {
-                Algorithm::HS256 => EncodingKey::from_secret(&state.signing_keys[&KEY].public),
+                Algorithm::HS256 => {
+                    EncodingKey::from_secret(&state.signing_keys[&KEY].public).unwrap()
+                }
                 _ => EncodingKey::from_ed_der(private.expose()),
             };
             jsonwebtoken::encode(&header, &claims, &key).unwrap()

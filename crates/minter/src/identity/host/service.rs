@@ -186,11 +186,8 @@ pub(super) fn access_token(body: &Secret) -> Result<Minted, Failure> {
 /// The time until a date in RFC 3339; zero after it.
 pub(super) fn time_until(end: &Value) -> Option<Duration> {
     let end: jiff::Timestamp = end.as_str()?.parse().ok()?;
-    Some(
-        SystemTime::from(end)
-            .duration_since(SystemTime::now())
-            .unwrap_or_default(),
-    )
+    let left = jiff::Timestamp::now().duration_until(end);
+    Some(left.try_into().unwrap_or_default())
 }
 
 /// Reads a token that the platform keeps in a file.

@@ -90,7 +90,8 @@ fn slot(number: u64, value: &impl Serialize) -> Vec<u8> {
 }
 
 fn newest(bytes: &[u8]) -> Option<(u64, &[u8])> {
-    bytes.chunks_exact(SLOT).filter_map(content).max()
+    let (slots, _) = bytes.as_chunks::<SLOT>();
+    slots.iter().filter_map(|slot| content(slot)).max()
 }
 
 /// The number and the encoded value of a slot with a valid checksum.
