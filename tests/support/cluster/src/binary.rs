@@ -45,14 +45,11 @@ pub fn evermint_failpoints() -> &'static Path {
 
 /// The directory of this build: `target/PROFILE`.
 pub(crate) fn profile_dir() -> PathBuf {
-    // The test is target/PROFILE/deps/TEST or target/PROFILE/TOOL; the program is
-    // target/PROFILE/evermint.
+    // A test is somewhere in target/PROFILE/build, and a tool is target/PROFILE/TOOL.
     let test = std::env::current_exe().expect("a test knows its own path");
-    let dir = test.parent().expect("a program is in a directory");
-    match dir.parent() {
-        Some(parent) if dir.file_name().is_some_and(|name| name == "deps") => parent.to_owned(),
-        _ => dir.to_owned(),
-    }
+    let dir = test.ancestors().find(|dir| dir.join("build").is_dir());
+    dir.expect("this program is in cargo's directory")
+        .to_owned()
 }
 
 fn built(name: &str, feature: Option<&str>) -> PathBuf {

@@ -41,6 +41,8 @@ pub fn release(version: &str) -> PathBuf {
             .args(["--target-dir", "target"])
             .env("CARGO_BUILD_BUILD_DIR", target_dir)
             .env("CARGO_INCREMENTAL", "0")
+            // The lints of a newer compiler do not apply to a release.
+            .env_remove("RUSTC_WORKSPACE_WRAPPER")
             .current_dir(source.path()));
         let built = source.path().join("target/debug/evermint");
         fs::rename(built, &binary).expect("the program is kept");
