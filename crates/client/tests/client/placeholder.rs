@@ -865,3 +865,13 @@ proptest! {
         }
     }
 }
+
+/// tests/compat reads the library's interface from rustdoc, which does not list these conversions.
+#[test]
+fn an_auth_converts_to_the_name_of_its_style() {
+    let auth = Auth::Query {
+        param: "key".into(),
+    };
+    assert_eq!(<&'static str>::from(&auth), "query");
+    assert_eq!(<&'static str>::from(auth), "query");
+}
