@@ -11,8 +11,9 @@ const process = require("process");
 const tls = require("tls");
 const { URL } = require("url");
 
-/** Where undici, the client behind `fetch`, keeps its default dispatcher. */
-const DISPATCHER = Symbol.for("undici.globalDispatcher.1");
+/** Where undici, the client behind `fetch`, keeps its default dispatcher for each version of that interface. */
+const DISPATCHER_1 = Symbol.for("undici.globalDispatcher.1");
+const DISPATCHER_2 = Symbol.for("undici.globalDispatcher.2");
 const INSTALLED = Symbol.for("evermint.proxy");
 
 // Because the agent sets NODE_USE_ENV_PROXY, every process of Node 22 would warn that this feature is experimental.
@@ -130,14 +131,19 @@ function connect({ protocol, hostname, port, servername }, done) {
 
 function proxyFetch() {
   const isBuiltIn = process.env.NODE_USE_ENV_PROXY === "1" && process.allowedNodeEnvironmentFlags.has("--use-env-proxy");
-  if (isBuiltIn || typeof globalThis.fetch !== "function" || globalThis[DISPATCHER]) {
+  if (isBuiltIn || typeof globalThis.fetch !== "function" || globalThis[DISPATCHER_1] || globalThis[DISPATCHER_2]) {
     return;
   }
   // Node does not export undici's `Agent`. The first use of a class of `fetch` creates one as the default dispatcher.
   new globalThis.Headers();
-  const Agent = globalThis[DISPATCHER] && globalThis[DISPATCHER].constructor;
-  if (Agent) {
-    globalThis[DISPATCHER] = new Agent({ connect });
+  const direct = globalThis[DISPATCHER_2] || globalThis[DISPATCHER_1];
+  if (!direct) {
+    return;
+  }
+  const proxied = new direct.constructor({ connect });
+  for (const version of [DISPATCHER_1, DISPATCHER_2].filter((version) => globalThis[version])) {
+    // Node 26 wraps its agent for libraries that use version 1.
+    globalThis[version] = globalThis[version] === direct ? proxied : new globalThis[version].constructor(proxied);
   }
 }
 
