@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context, Result};
-use evermint_core::destinations::{ALLOW_VENDOR_HOSTS, SERVER_PREFIX};
 use evermint_core::id::ProfileId;
 use evermint_core::profile::binding::Binding;
 use evermint_core::profile::{Auth, Profile};
@@ -111,26 +110,6 @@ impl ProviderApi {
 
     /// The endpoints to which the cluster lets programs send a credential.
     pub(super) fn destinations(&self, key: &str) -> Vec<Binding> {
-        let config = &self.provider.config;
-
-        // Replicas before 0.1.5 list no destinations. But a credential can also have none, and must
-        // not get the profile's hosts then.
-        if let Some(profile) = &self.profile
-            && profile.servers.is_empty()
-            && self
-                .provider
-                .credentials
-                .iter()
-                .all(|c| c.destinations.is_empty())
-            && !config.keys().any(|name| {
-                name == ALLOW_VENDOR_HOSTS
-                    || name.starts_with(SERVER_PREFIX)
-                    || profile.is_base_url(name)
-            })
-        {
-            return profile.bindings(config);
-        }
-
         let Some(credential) = self.credential(key) else {
             return Vec::new();
         };

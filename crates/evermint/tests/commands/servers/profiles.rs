@@ -143,3 +143,28 @@ async fn the_new_host_of_a_profile_waits_for_the_new_key_in_the_same_files() {
     assert_eq!(Vec::from_iter(team.hosts_with("printed")), ["new.example"]);
     team.0.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn openshell_does_not_get_the_profiles_host_for_a_gateways_key_without_a_route() {
+    let team = Team::start().await;
+    team.0.write(
+        "profile.yaml",
+        "{id: acme, credentials: [{name: key, env_vars: [KEY], auth_style: bearer}], \
+          endpoints: [{host: api.acme.example, port: 443}], \
+          inference: [{base_url: 'https://api.acme.example/v1', protocols: [openai_chat_completions]}]}",
+    );
+    team.ok("provider profile import profile.yaml");
+    team.create("--type acme --credential KEY=own");
+    let integrate = "integrate openshell --provider llm --client-id app";
+    assert!(team.ok(integrate).out.contains("host: api.acme.example"));
+
+    team.ok(&format!(
+        "inference set corp --provider llm --model m --url {GATEWAY}"
+    ));
+    team.ok("inference delete corp");
+
+    let printed = team.ok(integrate);
+    assert!(!printed.out.contains("api.acme.example"), "{printed:#?}");
+    assert!(printed.err.contains("No host is known"), "{printed:#?}");
+    team.0.stop().await;
+}
