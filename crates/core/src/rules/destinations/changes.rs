@@ -179,7 +179,12 @@ impl Draft<'_> {
         let is_repeated = old.is_some_and(|old| !had_url && old.keys == routed.keys);
         let is_meant =
             self.stores_servers() && (is_repeated || self.gives_address(token, supplied));
-        let is_new = |key| is_meant && supplied.values.contains(key) && !supplied.has_server(key);
+        // The key of a header follows a new token if the request repeats its value.
+        let is_supplied = |key| {
+            supplied.values.contains(key)
+                || (supplied.values.contains(token) && supplied.given.contains(key))
+        };
+        let is_new = |key| is_meant && is_supplied(key) && !supplied.has_server(key);
 
         let is_foreign = |key: &CredentialKey| {
             let server = view.server_of(key);

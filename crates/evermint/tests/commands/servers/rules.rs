@@ -149,3 +149,28 @@ async fn a_new_secret_keeps_the_scopes() {
     assert!(status.to_string().contains(r#""scopes":["a"]"#), "{status}");
     team.0.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_repeated_key_of_a_stopped_routes_header_follows_a_new_token_to_the_base_url() {
+    let team = Team::start().await;
+    let write = |config: &str, url: &str| {
+        let file = format!(
+            "providers: [{{name: llm, type: openai, config: {{{config}}}, extra_credentials: [SUB], \
+               credentials: {{OPENAI_API_KEY: {{env: KEY}}, SUB: {{env: SUB}}}}}}]\n\
+             routes: [{{provider: llm, model: m, credential_key: OPENAI_API_KEY, headers: {{x-sub: '{{SUB}}'}}{url}}}]\n\
+             sandboxes: [{{name: box, providers: [llm]}}]\n"
+        );
+        team.0.write("file.yaml", &file);
+    };
+    write("", ", url: 'https://south.example/v1'");
+    team.ok("KEY=old SUB=sub apply -f file.yaml");
+    team.ok("provider update llm --credential OPENAI_API_KEY=home --config base_url=https://api.openai.com/v1");
+
+    write(&format!("base_url: '{GATEWAY}'"), "");
+    let applied = team.ok("KEY=new SUB=sub apply -f file.yaml");
+
+    let moved = "SUB of provider llm moves from south.example:443 to llm.corp.example:443";
+    assert!(applied.out.contains(moved), "{applied:#?}");
+    assert_eq!(Vec::from_iter(team.hosts_with("new")), ["llm.corp.example"]);
+    team.0.stop().await;
+}
