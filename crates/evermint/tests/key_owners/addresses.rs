@@ -238,6 +238,7 @@ impl<'s> Operator<'s> {
             is_token: false,
             is_introduced: true,
             former_home: None,
+            first_resources: Vec::new(),
         };
         let pairs = watch::pairs(&self.shell.bundle().await);
         tally.pairs += pairs.len();

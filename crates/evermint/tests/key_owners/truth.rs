@@ -84,6 +84,8 @@ pub(crate) struct Key {
     pub(crate) is_introduced: bool,
     /// The provider's address that a file has removed. The key stays there.
     pub(crate) former_home: Option<Server>,
+    /// The Azure resources of the routes when it was stored. It stays at those that it got then.
+    pub(crate) first_resources: Vec<Server>,
 }
 
 impl Key {
@@ -152,6 +154,7 @@ impl Truth {
             .home
             .into_iter()
             .chain(key.former_home)
+            .chain(key.first_resources.iter().copied())
             .chain(self.routes.values().map(|route| route.server));
         !key.is_introduced && followed.any(|server| server.hosts().iter().any(|own| own == host))
     }

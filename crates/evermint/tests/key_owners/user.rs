@@ -97,6 +97,7 @@ impl<'s> User<'s> {
                 is_token,
                 is_introduced: true,
                 former_home: None,
+                first_resources: Vec::new(),
             },
         );
         if matches!(server, Server::Vendor(_)) || is_token || !self.dice.one_in(3) {
@@ -180,6 +181,8 @@ impl<'s> User<'s> {
 
     fn store_key(&mut self, name: &str, server: Server) -> Result<(), String> {
         let is_introduced = self.truth.home == Some(server);
+        let routed = self.truth.routes.values().map(|route| route.server);
+        let resources = Vec::from_iter(routed.filter(|at| matches!(at, Server::Resource(..))));
         self.truth.keys.insert(
             name.to_owned(),
             Key {
@@ -187,6 +190,7 @@ impl<'s> User<'s> {
                 is_token: false,
                 is_introduced,
                 former_home: None,
+                first_resources: resources,
             },
         );
         self.shell.run(&format!(

@@ -327,13 +327,18 @@ impl<'s> Mover<'s> {
     ///
     /// The user leaves a host such as `API_HOST` as it is, because another value would name a second
     /// server. A file that would only repeat two addresses says nothing, so the user removes it there.
+    /// Without its stored base URL, the file would make that host the address, so it goes then too.
     fn declared_settings(
         &self,
         stored: &Stored,
         setting: Option<(String, String)>,
     ) -> BTreeMap<String, String> {
         let is_changed = |(name, value): &(String, String)| stored.config.get(name) != Some(value);
-        let shows_server = stored.route.is_some() || setting.as_ref().is_some_and(is_changed);
+        let mut base_url = self.account.base_url.iter();
+        let drops_base_url =
+            setting.is_none() && base_url.any(|name| stored.config.contains_key(name));
+        let shows_server =
+            (stored.route.is_some() && !drops_base_url) || setting.as_ref().is_some_and(is_changed);
 
         let mut config = self.account.settings.clone();
         if let Some((name, _)) = self.account.own_host

@@ -166,6 +166,14 @@ impl Team<'_> {
             return Ok(());
         }
 
+        // A route that names no key gets the one that is at its host.
+        let mut other = self.subscription.iter();
+        if route["credential_key"].is_null()
+            && other.any(|other| self.validity.allows_owner(&other.value, owner))
+        {
+            return Ok(());
+        }
+
         // The exit code of `diff` only says that there is a difference.
         self.tally.outdated_routes += 1;
         self.shell.declare(&json!({ "routes": [route] }));
