@@ -124,7 +124,13 @@ impl Site {
 
     fn command(&self, line: &str) -> Command {
         let cli = Cli::of(&self.program).at_home(self.dir.path());
-        let mut command = cli.command(line);
+
+        // The last release takes any credential with `--credential`.
+        let mut command = if self.program == crate::program() {
+            cli.command(line)
+        } else {
+            cli.command(line.replace("--add-credential", "--credential"))
+        };
         command.stdin(Stdio::null());
         command
     }
