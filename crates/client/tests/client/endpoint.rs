@@ -229,8 +229,9 @@ async fn the_sandboxs_own_token_is_renewed_while_a_stream_goes_on() {
     replica.renewed("Bearer t2").await;
     // The kill must not catch the answer on its way.
     until_counted(&client, |m| m.renewals.get() >= 2).await;
-    let asked = replica.asked().len();
+    // Until the kill, a call that began before the renewal can still arrive.
     replica.kill();
+    let asked = replica.asked().len();
     replica.serve(bundle(8, "two"));
     replica.restart();
     until_value(&client, &mut changes, "two").await;
