@@ -20,7 +20,7 @@ use crate::config::Slot;
 use crate::hardware::{EPOCH, Time};
 use crate::issuer::{Fate, RefreshToken, Request};
 use crate::mutant::Mutant;
-use crate::slips::MISTYPED;
+use crate::slips::{MISTYPED, stored_token};
 use crate::world::{EventKind, Global, Granted, World};
 
 /// How long a replica has to run without a fault before its journal counts as reachable, in
@@ -278,7 +278,9 @@ impl World {
             let replica = &self.replicas[other.slot];
             let mono = replica.paused_at.mono;
             let open_for = other.deadline.budget + other.deadline.late_wait;
-            if replica.paused && mono.since(other.deadline.started.mono) < open_for {
+            // A process that continues in this very millisecond has not run its timers yet.
+            let is_stopped = replica.paused || replica.well_since == self.now;
+            if is_stopped && mono.since(other.deadline.started.mono) < open_for {
                 self.coverage
                     .note("requests held open by a stopped process");
             } else if self.is_overdue(&other) {
@@ -341,12 +343,12 @@ impl World {
         self.check_prompt_retry(token);
         if !self.is_lost(token) {
             // The issuer handled the request too late: its client has closed the connection, or is
-            // stopped, or has been overtaken.
-            let is_overtaken = self.is_overdue(&self.issuer.requests[request])
-                && self.issuer.requests[request + 1..]
-                    .iter()
-                    .any(|later| later.token == Some(token));
-            if !open || self.replicas[slot].paused || is_overtaken {
+            // stopped, or waits for a late response and has not learned that the token is spent.
+            let sent = &self.issuer.requests[request];
+            let known = self.replicas[slot].state.credentials.get(&sent.credential);
+            let is_unaware =
+                self.is_overdue(sent) && known.and_then(|c| stored_token(c)) == Some(token);
+            if !open || self.replicas[slot].paused || is_unaware {
                 self.spoiled.insert(token.family);
                 return self.coverage.note("requests that were handled too late");
             }

@@ -32,6 +32,14 @@ pub(crate) enum TicketStatus {
 }
 
 impl Credential {
+    /// Whether the ticket `id` is open, or its late response is still accepted.
+    pub fn awaits_result_of(&self, id: TicketId) -> bool {
+        !matches!(
+            self.ticket_status(id),
+            TicketStatus::Unknown | TicketStatus::Settled(_)
+        )
+    }
+
     /// Classifies the ticket `id`.
     pub(crate) fn ticket_status(&self, id: TicketId) -> TicketStatus {
         let settled = self.settled.as_ref().filter(|settled| settled.ticket == id);

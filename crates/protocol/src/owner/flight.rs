@@ -99,10 +99,16 @@ impl Flight {
         credential.is_none_or(|c| c.refresh_of(self.epoch).is_none())
     }
 
-    /// Whether the running mint can be aborted: its configuration has changed, and no revocation
-    /// needs its tokens.
+    /// Whether the running mint can be aborted: the cluster would refuse its result, and no
+    /// revocation needs its tokens.
+    ///
+    /// A connection that stays open for a late response lets a slow issuer still handle the request.
+    /// Once another mint has replaced the refresh token, that could only revoke the grant.
     pub(super) fn is_result_unwanted(&self, facts: &Facts) -> bool {
-        self.is_reconfigured(facts) && !facts.revoked.contains(&self.ticket)
+        let has_ended = facts.credential.as_ref().is_some_and(|credential| {
+            credential.attempt >= self.attempt && !credential.awaits_result_of(self.ticket)
+        });
+        (has_ended || self.is_reconfigured(facts)) && !facts.revoked.contains(&self.ticket)
     }
 
     /// How far this replica's cluster clock was ahead of the leader's stamp when the attempt began.

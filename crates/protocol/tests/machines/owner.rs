@@ -888,6 +888,19 @@ fn a_response_that_neither_the_disk_nor_the_log_took_is_written_again() {
 }
 
 #[test]
+fn a_request_is_closed_once_its_retry_has_replaced_the_refresh_token() {
+    let mut bench = Bench::minting();
+    bench.world.expire(bench.tickets);
+    bench.world.assign(OTHER);
+    bench.wait(bench.world.state.settings().doubt_wait_ms);
+    bench.world.grant(7);
+    assert!(!bench.step(Event::Changed).contains(&"abort"));
+
+    bench.world.done(minted("retry").commit(token(), TicketId(7)));
+    assert_eq!(bench.step(Event::Changed), ["abort"]);
+}
+
+#[test]
 fn a_late_response_in_memory_is_kept_during_the_retry_and_proposed_after_it() {
     let mut bench = Bench::minting();
     bench.world.expire(bench.tickets);
