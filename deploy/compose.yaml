@@ -2,10 +2,13 @@
 #
 #   cargo run --release -p evermint -- keygen --out deploy/kek
 #   docker compose -f deploy/compose.yaml up --build
-#   evermint --gateway http://127.0.0.1:7443,http://127.0.0.1:7453,http://127.0.0.1:7463 cluster status
+#   (umask 077; docker compose -f deploy/compose.yaml exec -T replica-1 cat /run/key/admin-token > admin-token)
+#   evermint context set compose --admin-token-file admin-token \
+#       --gateway http://127.0.0.1:7443,http://127.0.0.1:7453,http://127.0.0.1:7463
+#   evermint --context compose cluster status
 #
-# The replicas listen on loopback only, in plain text and without access control
-# (EVERMINT_INSECURE_LOOPBACK). For several machines, see docs/guides/run-a-cluster.md.
+# The replicas listen on loopback only, in plain text (EVERMINT_INSECURE_LOOPBACK). For several
+# machines, see docs/guides/run-a-cluster.md.
 
 x-replica: &replica
   image: evermint
@@ -25,11 +28,12 @@ x-environment: &environment
   EVERMINT_PEERS: "127.0.0.1:7444,127.0.0.1:7454,127.0.0.1:7464"
   EVERMINT_BOOTSTRAP_EXPECT: "3"
   EVERMINT_KEK_FILE: /run/key/kek
+  EVERMINT_ADMIN_TOKEN_FILE: /run/key/admin-token
   EVERMINT_INSECURE_LOOPBACK: "true"
 
 services:
   # Compose mounts a secret with the owner and the mode of its file, so the replicas' user needs a copy.
-  # This service also builds the image for all others.
+  # This service also creates the admin token, and builds the image for all others.
   key:
     image: evermint
     build:
@@ -39,7 +43,13 @@ services:
     entrypoint: ["env"]
     healthcheck: { disable: true }
     network_mode: none
-    command: ["install", "--owner=10001", "--mode=0400", "/run/secrets/kek", "/run/key/kek"]
+    command:
+      - sh
+      - -ec
+      - |
+        install --owner=10001 --mode=0400 /run/secrets/kek /run/key/kek
+        [ -s /run/key/admin-token ] || evermint keygen --out /run/key/admin-token >/dev/null 2>&1
+        chown 10001 /run/key/admin-token
     secrets: [kek]
     volumes: ["key:/run/key"]
   replica-1:

@@ -104,6 +104,20 @@ pub(crate) fn is_local(gateway: &str) -> bool {
         .is_ok_and(|url| url.scheme_str() == Some("http") && url.host().is_some_and(is_loopback))
 }
 
+/// If a gateway is the personal replica, keeps this process from sending anything to another user's
+/// program that has taken its port.
+pub fn reserve_port(gateways: &[String], token_file: Option<&Path>) {
+    let Some(replica) = ReplicaDirectory::personal() else {
+        return;
+    };
+    let own = gateways
+        .iter()
+        .find(|url| replica.is_target(url, token_file));
+    if let Some(url) = own.and_then(|url| url.parse::<Uri>().ok()) {
+        evermint_net::sockets::reserve_port(url.port_u16().unwrap_or(80));
+    }
+}
+
 /// The error for an unreachable gateway, if it is the personal replica and that is not running.
 pub(crate) fn stopped(gateway: &str, token_file: Option<&Path>) -> Option<anyhow::Error> {
     let replica = ReplicaDirectory::personal()?;

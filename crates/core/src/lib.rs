@@ -30,8 +30,9 @@ mod values;
 use objects::indexes;
 pub use objects::{
     assertion, attachment, audit, backend, client, cluster_ca, cluster_issuer, connector,
-    credential, granted, idempotency, identity, identity_index, involved, key_server, keys, kind,
-    mint, person, provider, revocation, sandbox_index, settings, signing, state, webhook,
+    credential, custody, granted, idempotency, identity, identity_index, involved, key_server,
+    keys, kind, mint, person, provider, revocation, sandbox_index, settings, signing, state,
+    webhook,
 };
 pub use rules::{
     amendment, backoff, bundle, change, client_secrets, clock_changes, derived, destinations,

@@ -119,6 +119,9 @@ enum TopCommand {
     /// Give colleagues access with a personal token, and end it.
     #[command(subcommand, after_help = evermint_cli::person::EXAMPLES)]
     Person(evermint_cli::person::PersonCommand),
+    /// List the logins that are suspended or end soon, and resume suspended ones.
+    #[command(subcommand, after_help = evermint_cli::person::access::EXAMPLES)]
+    Access(evermint_cli::person::access::AccessCommand),
     /// Show the keys that encrypt secrets, and rotate them.
     #[command(subcommand)]
     Keys(keys::KeysCommand),
@@ -372,6 +375,8 @@ async fn dispatch(cli: Cli) -> Result<ExitCode> {
         _ => {
             let client = Box::pin(client.in_context(&given)).await?;
             hints::set_target(client.target(&given));
+            let token_file = client.admin_token_file.as_deref();
+            evermint_cli::personal::reserve_port(&client.gateway, token_file);
             client
         }
     };
@@ -411,9 +416,10 @@ async fn dispatch(cli: Cli) -> Result<ExitCode> {
         TopCommand::Agent(command) => return Box::pin(command.run(&client, &given)).await,
         TopCommand::Credential(command) => return Box::pin(command.run(&client)).await,
         TopCommand::Integrate(args) => args.run(&client).await?,
-        TopCommand::Cluster(command) => Box::pin(command.run(&client)).await?,
+        TopCommand::Cluster(command) => Box::pin(command.run(&client, &given)).await?,
         TopCommand::Webhook(command) => command.run(&context()?).await?,
-        TopCommand::Person(command) => Box::pin(command.run(&client)).await?,
+        TopCommand::Person(command) => return Box::pin(command.run(&client)).await,
+        TopCommand::Access(command) => command.run(&context()?).await?,
         TopCommand::Keys(command) => command.run(&context()?).await?,
         TopCommand::Explain(args) => args.run(&context()?).await?,
         TopCommand::Doctor(args) => return Box::pin(args.run(&client, &given)).await,

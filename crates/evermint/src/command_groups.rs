@@ -21,7 +21,9 @@ const GROUPS: [(&str, &[&str]); 6] = [
     ),
     (
         "Run a cluster",
-        &["serve", "cluster", "person", "keys", "keygen", "health"],
+        &[
+            "serve", "cluster", "person", "access", "keys", "keygen", "health",
+        ],
     ),
     (
         "Set up your shell",

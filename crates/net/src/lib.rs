@@ -8,5 +8,6 @@
 pub mod dns;
 #[cfg(feature = "http")]
 pub mod http;
+pub mod sockets;
 pub mod tcp;
 pub mod tls;

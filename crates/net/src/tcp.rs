@@ -35,6 +35,12 @@ pub async fn connect(addresses: Vec<SocketAddr>, limit: Duration) -> io::Result<
     let stream = connected
         .map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "the connection timed out"))??;
 
+    if let Ok(peer) = stream.peer_addr()
+        && peer.ip().is_loopback()
+    {
+        crate::sockets::check_listener(peer.port())?;
+    }
+
     // This fails only on a broken connection, which the first write reports.
     let _ = stream.set_nodelay(true);
     Ok(stream)

@@ -18,6 +18,9 @@ pub mod metadata {
     pub const MIN_POSITION: &str = "evermint-min-position";
     /// In a response: the position of the replica after the call.
     pub const POSITION: &str = "evermint-position";
+    /// In a response to a person: the milliseconds until their token expires, if that is within a
+    /// week.
+    pub const LOGIN_ENDS_IN: &str = "evermint-login-ends-in";
     /// In any response, also over HTTP: the replica is not in contact with a leader.
     pub const NO_LEADER: &str = "evermint-no-leader";
     /// The value of [`NO_LEADER`] while the replica's state is at most three seconds old, as in an

@@ -35,6 +35,7 @@ impl DeniedCallGroups {
                 name: String::new(),
                 from: String::new(),
                 replica: kind.0.replica,
+                login: Default::default(),
             };
             kind = (by, OTHERS.to_owned(), OTHERS.to_owned());
         }
@@ -80,6 +81,7 @@ mod tests {
             name: String::new(),
             from: "10.0.0.1".to_owned(),
             replica: ReplicaId(1),
+            login: Default::default(),
         };
         let calls = RefusedCalls {
             method: "/m".to_owned(),

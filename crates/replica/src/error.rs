@@ -85,6 +85,19 @@ pub enum Error {
         /// Which copy is newer, and what each one has.
         comparison: String,
     },
+    /// Let the host join the other cluster.
+    #[error(
+        "{cause}. Both clusters have the same grants, so this replica has stopped and kept its \
+         files. To let this host join the other cluster, move this data directory away. To use \
+         this data instead, stop all replicas of the other cluster for good, and then delete {}",
+        .mark.display()
+    )]
+    Superseded {
+        /// Which cluster it has met.
+        cause: String,
+        /// The file that keeps it from starting.
+        mark: PathBuf,
+    },
     /// Create a new cluster from a standby.
     #[error(
         "the only voter lacks committed changes that a standby has, so its disk was restored \

@@ -31,6 +31,7 @@ use tokio_util::task::TaskTracker;
 use crate::config::Config;
 use crate::error::Error;
 use crate::local::{Local, raise};
+use crate::membership::succession::{self, Succession};
 use crate::membership::survey::{START_TIMEOUT, Survey};
 use crate::membership::{
     callers, certificates, drain, join, members, own_address, progress, readiness, refused_audit,
@@ -101,6 +102,7 @@ impl Node {
 
     async fn try_start(config: Config) -> Result<Self, Error> {
         config.validate()?;
+        succession::refuse_stopped(&config.data_dir)?;
 
         let clock = SharedClock::new(config.clock.clone());
         let disk = DataDir::open(&config.data_dir, config.cache_bytes, clock.clone()).await?;
@@ -156,6 +158,8 @@ impl Node {
             }
         };
 
+        let succession = Arc::new(Succession::new(me, &config.data_dir, &disk, clock.clone()));
+        state.succession.get_or_init(|| Arc::clone(&succession));
         if let Some(built_in) = built_in {
             built_in.set_member(me, &views.state())?;
         }
@@ -183,7 +187,7 @@ impl Node {
         let mut configured = config.peers.clone();
         configured.retain(|address| *address != peer_address);
         let voters = members::voters(&disk.machine.membership);
-        rejoin::before_start(&survey, &views.state(), &voters, &configured).await?;
+        rejoin::before_start(&survey, &succession, &views.state(), &voters, &configured).await?;
         own_address::check_move(&survey, &views.state(), &peer_address).await?;
 
         let network = Network {
@@ -246,7 +250,12 @@ impl Node {
 
         let address = node.0.peer_address.clone();
         node.spawn("history check", move |local| {
-            rejoin::run(local, address.clone(), configured.clone())
+            rejoin::run(
+                local,
+                succession.clone(),
+                address.clone(),
+                configured.clone(),
+            )
         });
         node.spawn("progress check", progress::run);
 

@@ -277,6 +277,7 @@ mod tests {
                     name: String::new(),
                     from: "::1".to_owned(),
                     replica: ReplicaId(1),
+                    login: Default::default(),
                 }),
                 event: AuditEvent::Change {
                     command: "create-provider".to_owned(),

@@ -116,8 +116,8 @@ resources:
   requests: { cpu: 100m, memory: 256Mi }
   limits: { memory: 1Gi }
 
-# "hard": never two replicas on one node. "soft": only if there are not enough nodes.
-antiAffinity: soft
+# "hard": never two replicas on one node. "soft" lets the loss of one node destroy several volumes.
+antiAffinity: hard
 nodeSelector: {}
 tolerations: []
 # For the replicas, such as { maxSkew: 1, topologyKey: topology.kubernetes.io/zone, whenUnsatisfiable: DoNotSchedule }.

@@ -112,8 +112,10 @@ def test_the_replicas_of_compose_serve_and_mint_through_a_restart_and_a_replacem
 
     shell.run(f"{compose} up --detach --no-build")
     gateways = [f"http://127.0.0.1:{port}" for port in (7443, 7453, 7463)]
-    evermint = f"evermint --gateway {','.join(gateways)}"
+    shell.run(f"umask 077; {compose} exec -T replica-1 cat /run/key/admin-token > admin-token")
+    evermint = f"evermint --gateway {','.join(gateways)} --admin-token-file admin-token"
     settle(shell, evermint)
+    shell.run(f"! evermint --gateway {gateways[0]} provider list")
     with uninterrupted_reads(gateways, create_grant(shell, evermint, issuer)):
         for replica in replicas:
             shell.run(f"{evermint} provider rotate crm; {compose} restart --no-deps {replica}")

@@ -138,6 +138,9 @@ def test_a_security_context_replaces_single_fields(shell):
 def test_the_user_of_the_image_can_read_the_key_of_compose(shell):
     services = yaml.safe_load((ROOT / "deploy/compose.yaml").read_text())["services"]
     shell.run("chmod 755 .; mkdir -p run/secrets run/key; evermint keygen --out run/secrets/kek")
-    shell.run(shlex.join(services["key"]["command"]).replace(" /run", " run"))
-    path = services["replica-1"]["environment"]["EVERMINT_KEK_FILE"]
-    shell.run(f"setpriv --reuid 10001 --regid 10001 --clear-groups test -r .{path}")
+    start = shlex.join(services["key"]["command"]).replace(" /run", " run")
+    shell.run(f"{start}; cp run/key/admin-token first; {start}; cmp first run/key/admin-token")
+    for variable in ["EVERMINT_KEK_FILE", "EVERMINT_ADMIN_TOKEN_FILE"]:
+        path = services["replica-1"]["environment"][variable]
+        shell.run(f"setpriv --reuid 10001 --regid 10001 --clear-groups test -r .{path}")
+        shell.run(f"! setpriv --reuid 65534 --regid 65534 --clear-groups test -r .{path}")

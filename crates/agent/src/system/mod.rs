@@ -9,13 +9,12 @@
 mod sock_diag;
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
-use std::io::{BufRead as _, BufReader};
-use std::net::{IpAddr, SocketAddr};
+use std::fs;
+use std::net::SocketAddr;
 
-/// The TCP sockets of this network namespace.
-const SOCKETS: [&str; 2] = ["/proc/net/tcp", "/proc/net/tcp6"];
-/// How often these tables are read, because a read can miss a socket while others are being closed.
+use evermint_net::sockets;
+
+/// How often the tables of sockets are read, because a read can miss one.
 const READS_MAX: usize = 4;
 
 /// Makes this process the parent of the processes that its children leave behind. If that fails,
@@ -48,49 +47,9 @@ fn connection_owner(peer: SocketAddr, listener: SocketAddr) -> Option<u32> {
 
 /// The user of the open socket with this local address and a wanted remote one.
 fn owner(local: SocketAddr, is_wanted: impl Fn(SocketAddr) -> bool) -> Option<u32> {
-    // Each new connection searches the lines of all others, so most lines must not be parsed.
-    let port = format!(":{:04X}", local.port());
-
-    let tables = std::iter::repeat_n(SOCKETS, READS_MAX)
-        .flatten()
-        .filter_map(|path| File::open(path).ok());
-    let mut lines = tables.flat_map(|table| BufReader::new(table).lines().map_while(Result::ok));
-    lines.find_map(|line| {
-        // The columns are: number, local address, remote address, state, queues, timer,
-        // retransmits, user, timeout, inode.
-        let mut fields = line.split_ascii_whitespace();
-        let own = fields.nth(1).filter(|own| own.ends_with(&port))?;
-        if address(own)? != local || !is_wanted(address(fields.next()?)?) {
-            return None;
-        }
-
-        let (user, inode) = (fields.nth(4)?, fields.nth(1)?);
-        // A socket that its process has closed is shown as root's.
-        user.parse().ok().filter(|_| inode != "0")
-    })
-}
-
-/// Parses an address of the tables: words of 32 bits in the machine's byte order, and the port, in
-/// hex.
-fn address(text: &str) -> Option<SocketAddr> {
-    let (ip, port) = text.split_once(':')?;
-    let word = |at: usize| {
-        u32::from_str_radix(ip.get(at * 8..at * 8 + 8)?, 16)
-            .ok()
-            .map(u32::to_ne_bytes)
-    };
-    let ip = match ip.len() {
-        8 => IpAddr::from(word(0)?),
-        _ => IpAddr::from(
-            *[word(0)?, word(1)?, word(2)?, word(3)?]
-                .as_flattened()
-                .first_chunk::<16>()?,
-        ),
-    };
-    Some(SocketAddr::new(
-        ip.to_canonical(),
-        u16::from_str_radix(port, 16).ok()?,
-    ))
+    let sockets = (0..READS_MAX).flat_map(|_| sockets::at_port(local.port()));
+    let mut wanted = sockets.filter(|socket| socket.local == local && is_wanted(socket.remote));
+    wanted.next().map(|socket| socket.user)
 }
 
 /// Whether a descendant of this process runs as `user`.

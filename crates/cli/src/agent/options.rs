@@ -351,6 +351,10 @@ pub(super) fn explained(error: Error) -> anyhow::Error {
         }
         // No replica has refused the sandbox, so nothing points to its token.
         Error::NotReady { .. } => return anyhow::anyhow!("{error}"),
+        // A suspended sandbox needs no new token, and its message names the remedy.
+        Error::Refused(refusal) if refusal.message.contains("; an admin can ") => {
+            return anyhow::anyhow!("{error}");
+        }
         Error::Refused(refusal) => &match refusal.reason.as_deref().and_then(Reason::parse) {
             Some(Reason::TokenExpired | Reason::TokenRevoked | Reason::TokenUnknown) => {
                 format!("get a new token with {}", hint!("sandbox token SANDBOX"))

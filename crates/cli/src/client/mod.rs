@@ -358,7 +358,7 @@ async fn rotate(args: ClientRotateArgs, client: &ClientContext) -> Result<()> {
     let request = v1::RotateClientSecretRequest {
         workspace: client.workspace.clone(),
         name: name.clone(),
-        keep_old_ms: args.keep_old.as_millis(),
+        keep_old_ms: Some(args.keep_old.as_millis()),
     };
     let answer = client.gateways.write(request).await?;
 

@@ -329,34 +329,43 @@ impl ClientArgs {
         )))
     }
 
-    /// Refuses to point a context at another cluster while it keeps the credentials of the old one.
+    /// Refuses to point a context at another cluster, which would get the keys and the credentials
+    /// that later commands mean for the old one.
     pub(super) async fn check_move(
         &self,
         name: &str,
         stored: &StoredContext,
         given: &GivenOptions,
     ) -> Result<()> {
-        let has_new_credentials = given.credentials().any(|option| given.is_flag(option));
         let keeps_a_gateway = self
             .gateway
             .iter()
             .any(|url| membership::lists(&stored.gateway, url));
-        if !given.is_flag("gateway")
-            || !stored.has_credentials()
-            || has_new_credentials
-            || keeps_a_gateway
-        {
+        if !given.is_flag("gateway") || keeps_a_gateway {
             return Ok(());
         }
 
         let (home, target) = self.both_sides(stored, given);
-        match membership::check(&home, &target).await {
-            Membership::Same(_) => Ok(()),
-            Membership::Unknown | Membership::Foreign => Err(usage(format!(
-                "the new gateway is not a known replica of the cluster of context {name}; \
-             give the credentials for it too, with --admin-token-file or --client-cert"
-            ))),
+        let is_same = match membership::check(&home, &target).await {
+            Membership::Same(_) => true,
+            Membership::Foreign => false,
+            // The stored address has never worked, so it may be mistyped. Another CA still shows
+            // another cluster, and the stored credentials go to no unknown address.
+            Membership::Unknown => {
+                let ca = |args: &Self| std::fs::read(args.tls_ca.as_ref()?).ok();
+                let has_new_credentials = given.credentials().any(|option| given.is_flag(option));
+                ca(&home).is_none_or(|old| Some(old) == ca(&target))
+                    && (has_new_credentials || !stored.has_credentials())
+            }
+        };
+        if is_same {
+            return Ok(());
         }
+        Err(usage(format!(
+            "the new gateway is not a known replica of the cluster of context {name}; give the \
+             context another name, or first run {}",
+            suggest!("context delete {}", name)
+        )))
     }
 
     /// The options of a context alone, and those of this command as the context completes them.

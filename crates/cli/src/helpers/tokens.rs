@@ -460,6 +460,10 @@ impl TokenReader {
         {
             url.query_pairs_mut().append_pair("client_id", id);
         }
+        if let Some(port) = url.port_or_known_default() {
+            let checked = evermint_net::sockets::check_listener(port);
+            checked.map_err(|error| failure(None, error.to_string()))?;
+        }
         let mut request = self.http.get(url).timeout(timeout);
         request = request.header(ACCEPT, "application/json");
         if let Some(tag) = last.and_then(|token| token.tag.clone()) {

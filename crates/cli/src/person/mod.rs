@@ -1,17 +1,18 @@
 //! `evermint person`: gives colleagues access with personal tokens, and ends it.
 
+pub mod access;
 mod view;
 
 use std::path::{Path, PathBuf};
+use std::process::ExitCode;
 
 use anyhow::Result;
 use clap::{ArgGroup, Args, Subcommand};
-use evermint_core::person::CALLER_PREFIX;
 use evermint_core::secret::Secret;
 use evermint_core::suggest;
 use evermint_core::version::LEVEL_12;
 use evermint_process::duration::Time;
-use evermint_process::exit::{advised, usage};
+use evermint_process::exit::{NO_OUTCOME, advised, usage};
 use evermint_process::stdio::note;
 use evermint_proto::v1;
 use view::{Invitation, PersonView, RemovalView};
@@ -24,13 +25,15 @@ use crate::common::release::require_level;
 use crate::context::replica_list;
 
 pub const EXAMPLES: &str = "\
-Only admins manage people. A role is admin, or ROLE@WORKSPACE with the role editor, maintainer or
-reader, and * for all workspaces.
+Only admins manage people. A role is admin, or ROLE@WORKSPACE with the role editor, maintainer,
+runner or reader, and * for all workspaces. A runner runs programs with the workspace's providers.
 
 Examples:
-  evermint person add alice --role editor@team --out alice.token
+  evermint person add alice --role runner@team --out alice.token
   evermint person update alice --ttl 90d
-  evermint person remove alice";
+  evermint person remove alice --suspend
+
+`update` and `remove` exit with 3 if a replica has not confirmed that access has ended.";
 
 #[derive(Debug, Subcommand)]
 pub enum PersonCommand {
@@ -41,19 +44,33 @@ pub enum PersonCommand {
     List,
     /// Change a person's roles, extend or replace their token, or resume them after a restore.
     Update(PersonUpdateArgs),
-    /// End a person's access, and list what they have left running. Nothing else is deleted.
+    /// End a person's access, and that of the secrets that they hold. Nothing else is deleted.
     #[command(visible_alias = "rm")]
     Remove {
         /// Name of the person.
         name: String,
+        #[command(flatten)]
+        decision: DecisionArgs,
     },
+}
+
+/// One of these is needed if the person has the secret of an object without the role for it.
+#[derive(Args, Debug)]
+pub struct DecisionArgs {
+    /// Suspend the clients, sandboxes, webhooks and people whose secrets the person may no longer use.
+    #[arg(long, conflicts_with = "keep")]
+    suspend: bool,
+    /// Like --suspend, but let this object go on, such as client/team/ci, or `all` (repeatable). The
+    /// person's copy of its secret keeps working.
+    #[arg(long, value_name = "OBJECT")]
+    keep: Vec<String>,
 }
 
 #[derive(Args, Debug)]
 pub struct PersonAddArgs {
     /// Name of the person, which the audit trail shows as person:NAME.
     name: String,
-    /// A role, such as editor@team, reader@* or admin (repeatable).
+    /// A role, such as runner@team, reader@* or admin (repeatable).
     #[arg(long = "role", value_name = "ROLE", required = true)]
     roles: Vec<String>,
     /// Write the personal token to this file, with mode 0600.
@@ -81,27 +98,45 @@ pub struct PersonUpdateArgs {
     /// End the suspension that follows a restore or recovery of the cluster.
     #[arg(long, group = "change")]
     resume: bool,
+    #[command(flatten)]
+    decision: DecisionArgs,
 }
 
 impl PersonCommand {
-    pub async fn run(self, options: &ClientArgs) -> Result<()> {
+    pub async fn run(self, options: &ClientArgs) -> Result<ExitCode> {
         let client = &ClientContext::new(options)?;
         require_level(client, LEVEL_12, "0.1.11", "people").await?;
 
         match self {
-            Self::Add(args) => Box::pin(add(args, options, client)).await,
+            Self::Add(args) => Box::pin(add(args, options, client)).await?,
             Self::List => {
                 let request = v1::ListPeopleRequest::default();
-                client.out.show(&client.gateways.read(request).await?)
+                client.out.show(&client.gateways.read(request).await?)?;
             }
-            Self::Update(args) => Box::pin(update(args, options, client)).await,
-            Self::Remove { name } => {
-                let request = v1::RemovePersonRequest { name: name.clone() };
+            Self::Update(args) => return Box::pin(update(args, options, client)).await,
+            Self::Remove { name, decision } => {
+                let request = v1::RemovePersonRequest {
+                    name: name.clone(),
+                    suspend: decision.suspend,
+                    keep: decision.keep,
+                };
                 let response = client.gateways.write_again(request).await?;
-                client.out.show(&RemovalView { name, response })
+                let code = exit_code(&response.pending_replicas);
+                client.out.show(&RemovalView { name, response })?;
+                return Ok(code);
             }
         }
+        Ok(ExitCode::SUCCESS)
     }
+}
+
+/// Access has not certainly ended while a replica has not applied the change.
+fn exit_code(pending_replicas: &[u64]) -> ExitCode {
+    ExitCode::from(if pending_replicas.is_empty() {
+        0
+    } else {
+        NO_OUTCOME
+    })
 }
 
 async fn add(args: PersonAddArgs, options: &ClientArgs, client: &ClientContext) -> Result<()> {
@@ -121,6 +156,8 @@ async fn add(args: PersonAddArgs, options: &ClientArgs, client: &ClientContext) 
         person,
         position: response.position,
         pending_replicas: Vec::new(),
+        leftovers: Vec::new(),
+        omitted: 0,
     };
     client
         .out
@@ -131,18 +168,21 @@ async fn update(
     args: PersonUpdateArgs,
     options: &ClientArgs,
     client: &ClientContext,
-) -> Result<()> {
+) -> Result<ExitCode> {
     let file = match &args.out {
         Some(path) => Some(token_file(path, &args.name, client).await?),
         None => None,
     };
     let changes_roles = !args.roles.is_empty();
+    let ends_access = changes_roles || file.is_some();
     let request = v1::UpdatePersonRequest {
         name: args.name.clone(),
         roles: args.roles,
         ttl_ms: args.ttl.map_or(Ok(0), ttl_ms)?,
         rotate_token: file.is_some(),
         resume: args.resume,
+        suspend: args.decision.suspend,
+        keep: args.decision.keep,
     };
     let response = client.gateways.write(request).await?;
 
@@ -151,6 +191,8 @@ async fn update(
         invitation: None,
         position: response.position,
         pending_replicas: response.pending_replicas,
+        leftovers: response.leftovers,
+        omitted: response.omitted,
     };
     if let Some(file) = file {
         save_token(&file, response.token, &args.name)?;
@@ -158,15 +200,15 @@ async fn update(
     }
     if changes_roles {
         note_empty_workspaces(&view.person.roles, client).await;
-        note(&format!(
-            "note: the sandboxes and clients that {} has created keep their access; {} shows them",
-            args.name,
-            hint!("audit --who {}", format!("{CALLER_PREFIX}{}", args.name))
-        ));
     }
     client
         .out
-        .report(&format!("person {} updated", args.name), &view)
+        .report(&format!("person {} updated", args.name), &view)?;
+    Ok(if ends_access {
+        exit_code(&view.pending_replicas)
+    } else {
+        ExitCode::SUCCESS
+    })
 }
 
 /// The file for the token of the person `name`. An existing file that is named after somebody else
@@ -281,7 +323,7 @@ fn file_name(path: &Path) -> String {
 fn first_workspace<'a>(roles: &'a [String], own: &'a str) -> &'a str {
     let ranked = roles.iter().map(|text| {
         let (role, workspace) = text.split_once('@').unwrap_or((text, "*"));
-        let rank = ["reader", "maintainer", "editor", "admin"]
+        let rank = ["reader", "runner", "maintainer", "editor", "admin"]
             .iter()
             .position(|known| *known == role);
         let workspace = if workspace == "*" { own } else { workspace };

@@ -3,13 +3,12 @@
 use std::path::PathBuf;
 
 use evermint_core::person::CALLER_PREFIX;
-use evermint_core::suggest;
-use evermint_core::suggestion::Suggestion;
 use evermint_proto::v1;
-use evermint_report::page::{Cell, Page, Tone, absolute};
+use evermint_report::page::{Cell, Page, Tone};
 use serde::Serialize;
 
-use crate::common::hints::{self, hint};
+use super::access;
+use crate::common::hints::hint;
 use crate::common::out::Render;
 
 /// The result of `person add` and `update`.
@@ -21,6 +20,8 @@ pub(super) struct PersonView {
     pub(super) invitation: Option<Invitation>,
     pub(super) position: u64,
     pub(super) pending_replicas: Vec<u64>,
+    pub(super) leftovers: Vec<v1::AccessEntry>,
+    pub(super) omitted: u64,
 }
 
 /// What the admin passes on to a colleague.
@@ -52,6 +53,7 @@ impl Render for PersonView {
         ]);
         explain_state(person, page);
         warn_of_pending(&self.pending_replicas, page);
+        list_leftovers(&self.leftovers, self.omitted, page);
 
         if let Some(invitation) = &self.invitation {
             let mut files = invitation.token_file.display().to_string();
@@ -72,7 +74,7 @@ impl Render for v1::ListPeopleResponse {
     fn render(&self, page: &mut Page) {
         let empty = &format!(
             "no people; add one with {}",
-            hint!("person add NAME --role editor@WORKSPACE --out FILE")
+            hint!("person add NAME --role runner@WORKSPACE --out FILE")
         );
         page.table(&self.people, empty, |person, page| {
             vec![
@@ -98,72 +100,34 @@ impl Render for RemovalView {
             format!("person {name} was already removed")
         });
         warn_of_pending(&response.pending_replicas, page);
-
-        if response.leftovers.is_empty() {
-            page.line(format!(
-                "the audit trail shows nothing that {name} has left running"
-            ));
-        } else {
-            page.line("these keep working; end those that you do not need:");
-        }
-        for leftover in &response.leftovers {
-            let v1::Leftover {
-                kind, workspace, ..
-            } = leftover;
-            let separator = if workspace.is_empty() { "" } else { "/" };
-            let (relation, remedy) = describe(leftover);
-            page.line(format!(
-                "  {kind} {workspace}{separator}{} ({relation} {name}): {remedy}",
-                leftover.name
-            ));
-        }
-        if response.omitted > 0 {
-            page.line(format!("  and {} more", response.omitted));
-        }
-
-        if let Some(since_ms) = response.since_ms {
-            let text = format!(
-                "the audit trail is complete only since {}, so older sandboxes, clients and \
-                 webhooks may be missing",
-                absolute(since_ms)
-            );
-            page.line(Cell::new(text, Tone::Warn));
-        }
+        list_leftovers(&response.leftovers, response.omitted, page);
         page.line(format!(
-            "if {name} was an editor or admin, replace the API keys that they could read; {} shows \
-             what they did",
+            "if {name} was a runner, editor or admin, replace the API keys that they could read; {} \
+             shows what they did",
             hint!("audit --who {}", format!("{CALLER_PREFIX}{name}"))
         ));
     }
 }
 
-/// What the removed person had to do with an object, and the command that ends their access to it.
-fn describe(leftover: &v1::Leftover) -> (&'static str, Suggestion) {
-    let target = hints::target().in_workspace(&leftover.workspace);
-    let name = &leftover.name;
-    let (relation, command) = match (leftover.kind.as_str(), leftover.created) {
-        ("person", true) => return ("added by", hint!("person remove {}", name)),
-        ("person", false) => {
-            return ("token made by", hint!("person update {} --out FILE", name));
-        }
-        ("sandbox", true) => ("created by", suggest!("sandbox delete {}", name)),
-        ("sandbox", false) => ("token given to", suggest!("sandbox revoke {}", name)),
-        ("client", true) => ("created by", suggest!("client delete {}", name)),
-        ("client", false) => ("changed by", suggest!("client delete {}", name)),
-        (_, true) => ("created by", suggest!("webhook delete {}", name)),
-        (_, false) => ("changed by", suggest!("webhook delete {}", name)),
-    };
-    (relation, target.aim(command))
+fn list_leftovers(leftovers: &[v1::AccessEntry], omitted: u64, page: &mut Page) {
+    for entry in leftovers {
+        page.line(format!(
+            "{} is {}: {}",
+            entry.object,
+            entry.state,
+            access::remedy(entry)
+        ));
+    }
+    if omitted > 0 {
+        page.line(format!("and {omitted} more"));
+    }
 }
 
 /// Says why a person's token does not work, and what makes it work again.
 fn explain_state(person: &v1::Person, page: &mut Page) {
     let name = &person.name;
     let text = match person.state.as_str() {
-        "suspended" => format!(
-            "{name} is suspended since a restore; if they still should have these roles, run {}",
-            hint!("person update {} --resume", name)
-        ),
+        "suspended" => format!("{name} is suspended; {} shows why", hint!("access list")),
         "expired" => format!(
             "the token of {name} has expired; {} extends it",
             hint!("person update {} --ttl 90d", name)
@@ -180,8 +144,8 @@ fn warn_of_pending(replicas: &[u64], page: &mut Page) {
 
     let names = Vec::from_iter(replicas.iter().map(|id| format!("replica {id}")));
     let text = format!(
-        "not applied yet by {}: a replica that is cut off allows the previous access for up to its \
-         max_staleness (5m by default); {} shows its state",
+        "not applied yet by {}: a replica that is cut off serves the person's clients and sandboxes \
+         for up to its max_staleness (5m by default); {} shows its state",
         names.join(", "),
         hint!("cluster status")
     );

@@ -100,7 +100,7 @@ impl WebhookCommand {
                     url: args.url.unwrap_or_default(),
                     events: args.events,
                     rotate_secret: args.rotate_secret,
-                    grace_ms: grace.map_or(0, |grace| grace.as_millis()),
+                    grace_ms: grace.map(|grace| grace.as_millis()),
                 };
                 let answer = client.gateways.write(request).await?;
                 let view = WebhookView::new(answer.webhook, answer.secret, answer.position);

@@ -358,5 +358,14 @@ async fn request_renewal(
     })?;
     let answer = answer.into_inner();
     let lifetime = answer.expires_at_ms.saturating_sub(answer.server_time_ms);
+    if let Some(left_ms) = answer.renewable_until_ms.checked_sub(answer.server_time_ms)
+        && Duration::from_millis(left_ms) <= evermint_core::person::ENDS_SOON
+    {
+        tracing::warn!(
+            hours_left = left_ms / 3_600_000,
+            "this sandbox token cannot be renewed much longer; issue a new one with `evermint \
+             sandbox token SANDBOX --workspace WORKSPACE`"
+        );
+    }
     Ok((Secret::from(answer.token), Duration::from_millis(lifetime)))
 }

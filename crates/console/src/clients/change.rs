@@ -117,7 +117,7 @@ pub(super) async fn rotate(visit: Visit, typed: Typed) -> Result<Done, Rejected>
     let request = v1::RotateClientSecretRequest {
         workspace: visit.workspace.to_string(),
         name: visit.param("client").to_owned(),
-        keep_old_ms: typed.millis("keep_old_ms")?.unwrap_or(0),
+        keep_old_ms: typed.millis("keep_old_ms")?,
     };
     let rotated = visit.call(request).await?;
     let client = rotated.client.unwrap_or_default();

@@ -257,6 +257,7 @@ mod tests {
             expiry_changed_at: UnixMs(0),
             assertions: Default::default(),
             set: String::new(),
+            custody: Default::default(),
         };
         let mut state = ClusterState::default();
         state.clients.insert(client.id, Arc::new(client));

@@ -18,6 +18,7 @@ use crate::command::{
     Access, Done, Kind, Outcome, ReadSecret, RecordAccess, RecordClientReads, RecordDeniedCalls,
     RecordLateRead, Refusal,
 };
+use crate::id::Position;
 use crate::id::ReplicaId;
 use crate::involved::Involved;
 use crate::provider::Sandbox;
@@ -43,7 +44,8 @@ const OF_TASKS: [&str; 9] = [
 ];
 
 /// Other frequent commands that concern somebody's tokens.
-const ALWAYS_ROUTINE: [&str; 4] = [
+const ALWAYS_ROUTINE: [&str; 5] = [
+    "resume-sandbox",
     "connect",
     "create-link",
     "delete-connection",
@@ -95,6 +97,14 @@ impl Tx<'_> {
         let RecordAccess { sandbox, access } = *command;
         let sandbox = self.state.sandboxes.get(&sandbox).cloned();
         let sandbox = sandbox.ok_or(Refusal::NotFound(Kind::Sandbox))?;
+
+        if access != Access::BundleRead
+            && let Some(person) = self.holder()?
+        {
+            let mut sandbox = Sandbox::clone(&sandbox);
+            sandbox.custody.add(Some(person), None);
+            self.put_sandbox(sandbox);
+        }
 
         let name = match access {
             Access::BundleRead => "read-bundle",
@@ -269,7 +279,10 @@ impl Tx<'_> {
             number,
             position: self.stamp.position,
             at: self.date(),
-            by,
+            by: by.map(|by| Origin {
+                login: Position(0),
+                ..by
+            }),
             event,
             previous: head.digest,
             trail,

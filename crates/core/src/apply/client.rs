@@ -16,13 +16,12 @@ use super::provider::check_count;
 use super::{Tx, changed, cloned, connector};
 use crate::assertion::UsedAssertions;
 use crate::backend::Backend;
-use crate::client::{
-    ClientAuthMethod, ClientBinding, ClientConfig, ClientSecret, OAuthClient, limit,
-};
+use crate::client::{ClientAuthMethod, ClientBinding, ClientConfig, OAuthClient, limit};
 use crate::command::{
     CreateClient, DeleteClient, Done, Kind, Outcome, RecordTokenRead, Refusal, RotateClientSecret,
     UpdateClient, UseAssertion,
 };
+use crate::custody::{Custody, Suspension};
 use crate::id::Workspace;
 use crate::involved::Involved;
 use crate::record::Key;
@@ -49,6 +48,9 @@ impl Tx<'_> {
             }
         }
 
+        let mut custody = Custody::default();
+        custody.add(self.holder()?, config.login.newest_secret());
+
         self.audit_change("create-client", format_args!("{workspace}/{name}"));
         self.put_client(OAuthClient {
             id,
@@ -58,6 +60,7 @@ impl Tx<'_> {
             created_at: self.stamp.at,
             expiry_changed_at: UnixMs(0),
             assertions: UsedAssertions::default(),
+            custody,
             set: String::new(),
         });
         Ok(Done::Ok)
@@ -207,26 +210,35 @@ impl Tx<'_> {
         changed(true)
     }
 
-    /// Adds a secret. The previous one stays valid for `keep_old_ms`, and older ones expire
-    /// immediately.
+    /// Adds a secret. Each earlier one stays valid for at most `keep_old_ms`.
     pub(super) fn rotate_client_secret(&mut self, command: &RotateClientSecret) -> Outcome {
         let mut client = cloned(self.state.clients.get(&command.id), Kind::Client)?;
         let ClientAuthMethod::Secrets(secrets) = &mut client.config.login else {
             return Err(Refusal::NoClientSecret);
         };
 
+        // Earlier levels keep only the newest secret. Those of a suspended client are not in use,
+        // and the new one has to work without them.
+        if client.custody.suspension() == Some(Suspension::HolderLeft) {
+            secrets.clear();
+        } else if !self.state.has(Feature::Custody) {
+            *secrets = Vec::from_iter(secrets.pop());
+        }
+
         let now = self.stamp.at;
         let keep_until = now + Duration::from_millis(command.keep_old_ms);
-        let newest = secrets.pop().map(|newest| ClientSecret {
-            expires_at: Some(
-                newest
-                    .expires_at
-                    .map_or(keep_until, |end| end.min(keep_until)),
-            ),
-            ..newest
-        });
-        *secrets = Vec::from_iter(newest.filter(|old| old.is_valid(now)));
+        for secret in secrets.iter_mut() {
+            secret.expires_at = Some(secret.expires_at.unwrap_or(keep_until).min(keep_until));
+        }
+        secrets.retain(|secret| secret.is_valid(now));
         secrets.push(command.secret);
+        check_count("valid secrets", secrets.len(), limit::SECRETS)?;
+
+        let custody = &mut client.custody;
+        custody
+            .holders
+            .retain(|holder| secrets.iter().any(|s| Some(s.digest) == holder.secret));
+        custody.add(self.holder()?, Some(command.secret.digest));
 
         let object = format!("{}/{}", client.workspace, client.name);
         self.audit_change("rotate-client-secret", object);

@@ -151,6 +151,8 @@ pub(super) fn in_command(state: &State, command: &Command) -> Option<Involved> {
         | Command::AddPerson(_)
         | Command::UpdatePerson(_)
         | Command::RemovePerson(_)
+        | Command::ChangeCustody(_)
+        | Command::RecordBackup(_)
         | Command::CreateWebhook(_)
         | Command::UpdateWebhook(_)
         | Command::DeleteWebhook(_)

@@ -12,6 +12,8 @@ mod audit;
 mod client;
 mod cluster;
 mod connector;
+mod custody;
+mod earlier_holders;
 mod failover;
 mod idempotency;
 mod involved;
@@ -32,7 +34,9 @@ use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
-pub use cluster::restart::{Restart, Restarted, is_after_restart, is_restarted, restart};
+pub use cluster::restart::{
+    Restart, Restarted, is_after_restart, is_restarted, restart, suspend_access,
+};
 
 use self::refresh::change::Testing;
 use self::rollback::Savepoint;
@@ -360,6 +364,11 @@ impl Tx<'_> {
             Command::AddPerson(c) => self.add_person(c),
             Command::UpdatePerson(c) => self.update_person(c),
             Command::RemovePerson(c) => self.remove_person(c),
+            Command::ChangeCustody(c) => self.change_custody(c),
+            Command::RecordBackup(_) => {
+                self.audit_change("download-backup", "cluster");
+                Ok(Done::Ok)
+            }
             #[cfg(feature = "next-version")]
             Command::SetNext(c) => {
                 self.state.meta.next = Some(c.value);

@@ -1,13 +1,15 @@
-//! Adds, changes, removes and suspends [people](crate::person).
+//! Adds, changes and removes [people](crate::person).
 
 use std::sync::Arc;
 
 use super::provider::check_count;
 use super::{Tx, changed, cloned};
 use crate::command::{AddPerson, Done, Kind, Outcome, Refusal, RemovePerson, UpdatePerson};
-use crate::id::Name;
+use crate::custody::Custody;
+use crate::id::{Name, Position};
 use crate::person::{CALLER_PREFIX, PEOPLE_MAX, Person};
 use crate::record::Key;
+use crate::version::Feature;
 
 impl Tx<'_> {
     pub(super) fn add_person(&mut self, command: &AddPerson) -> Outcome {
@@ -17,7 +19,7 @@ impl Tx<'_> {
         }
         check_count("people", self.state.people.len() + 1, PEOPLE_MAX)?;
 
-        let person = Person {
+        let mut person = Person {
             name: command.name.clone(),
             roles: command.roles.clone(),
             token: command.token,
@@ -25,7 +27,11 @@ impl Tx<'_> {
             added_by: admin.clone(),
             token_issued_by: admin,
             is_suspended: false,
+            custody: Custody::default(),
+            changed_at: Position(0),
         };
+        person.custody.add(self.holder()?, None);
+        self.end_calls_of(&mut person);
         self.audit_change("add-person", describe(&person));
         self.put_person(person);
         Ok(Done::Ok)
@@ -34,8 +40,9 @@ impl Tx<'_> {
     pub(super) fn update_person(&mut self, command: &UpdatePerson) -> Outcome {
         let admin = self.calling_admin()?;
         let mut person = cloned(self.state.people.get(&command.name), Kind::Person)?;
-        if let Some(roles) = &command.roles {
+        if let Some(roles) = command.roles.as_ref().filter(|new| **new != person.roles) {
             person.roles.clone_from(roles);
+            self.end_calls_of(&mut person);
         }
         if let Some(expires_at) = command.expires_at {
             person.expires_at = expires_at;
@@ -45,10 +52,14 @@ impl Tx<'_> {
         if let Some(token) = command.token {
             person.token = token;
             person.token_issued_by = admin;
+            let holder = self.holder()?.filter(|holder| *holder != person.name);
+            person.custody.holders.clear();
+            person.custody.add(holder, None);
+            self.end_calls_of(&mut person);
             object.push_str(" new-token");
         }
-        if command.resume && person.is_suspended {
-            person.is_suspended = false;
+        if command.resume && (person.is_suspended || person.custody.is_restored) {
+            (person.is_suspended, person.custody.is_restored) = (false, false);
             object.push_str(" resumed");
         }
 
@@ -68,22 +79,18 @@ impl Tx<'_> {
         changed(true)
     }
 
-    /// Suspends everybody, and returns their number.
-    pub(super) fn suspend_people(&mut self) -> usize {
-        for person in self.state.people.clone().values() {
-            self.put_person(Person {
-                is_suspended: true,
-                ..Person::clone(person)
-            });
+    /// Makes [`holder`](Self::holder) refuse the commands that were authorized before this one.
+    fn end_calls_of(&self, person: &mut Person) {
+        if self.state.has(Feature::Custody) {
+            person.changed_at = self.stamp.position;
         }
-        self.state.people.len()
     }
 
     /// The caller, as the audit trail names them.
     ///
-    /// The gateway has checked the role, but perhaps in a state from before the caller's own
-    /// removal. Without a second check, a removed admin could add themselves again.
+    /// Logs from before [`Feature::Custody`] have only the check of the role.
     fn calling_admin(&self) -> Result<String, Refusal> {
+        self.holder()?;
         let who = self.by.map_or("", |by| by.who.as_str());
         if let Some(name) = who.strip_prefix(CALLER_PREFIX) {
             let name = Name::new(name).ok();
@@ -95,7 +102,7 @@ impl Tx<'_> {
         Ok(who.to_owned())
     }
 
-    fn put_person(&mut self, person: Person) {
+    pub(super) fn put_person(&mut self, person: Person) {
         let name = person.name.clone();
         self.touched.insert(Key::Person(name.clone()));
         self.state.people.insert(name, Arc::new(person));

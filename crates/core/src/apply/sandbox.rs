@@ -17,6 +17,7 @@ use crate::command::{
     Outcome, RecordRenewal, Refusal, RevokeSandboxTokens, SetAttachment,
 };
 use crate::credential::Credential;
+use crate::custody::Custody;
 use crate::id::{CredentialKey, ProviderId, SandboxId};
 use crate::involved::Involved;
 use crate::provider::{Provider, Sandbox, limit};
@@ -62,6 +63,8 @@ impl Tx<'_> {
             revoked_at: None,
             attachments: BTreeMap::new(),
             accounts: BTreeMap::new(),
+            creator: String::new(),
+            custody: Custody::default(),
             expires_at: command
                 .ttl_ms
                 .map(|ms| self.stamp.at + Duration::from_millis(ms)),
@@ -78,6 +81,17 @@ impl Tx<'_> {
             touched: self.stamp.position,
             set: String::new(),
         };
+
+        if let Some(by) = self.by
+            && sandbox.backend.is_none()
+            && self.state.has(Feature::Custody)
+        {
+            sandbox.creator.clone_from(&by.who);
+        }
+        // Whoever chooses the identity can choose one of their own.
+        if sandbox.identity.is_some() {
+            sandbox.custody.add(self.holder()?, None);
+        }
 
         // The backend that creates the sandbox has been deleted meanwhile.
         if self.state.is_orphaned(&sandbox) {
@@ -131,6 +145,11 @@ impl Tx<'_> {
     pub(super) fn revoke_sandbox_tokens(&mut self, command: &RevokeSandboxTokens) -> Outcome {
         let mut sandbox = self.sandbox(command.id)?;
         sandbox.token_epoch += 1;
+
+        // Whoever has chosen its identity can log in again.
+        if sandbox.identity.is_none() {
+            sandbox.custody.holders.clear();
+        }
 
         // Identity tokens come from another issuer and carry no epoch, so they are revoked by their
         // date of issue.
@@ -205,6 +224,11 @@ impl Tx<'_> {
     pub(super) fn record_renewal(&mut self, command: &RecordRenewal) -> Outcome {
         let mut sandbox = self.sandbox(command.sandbox)?;
         let is_shared = renewal::record(&mut sandbox.renewals, &command.renewal);
+        if let Some(end) = sandbox.renewals.last_mut()
+            && self.state.has(Feature::Custody)
+        {
+            end.renewed_at = self.stamp.at;
+        }
 
         self.audit_sandbox("renew-sandbox-token", &sandbox);
         if is_shared {

@@ -15,6 +15,7 @@ use crate::command::{
 };
 use crate::connector::NO_KEY;
 use crate::credential::Credential;
+use crate::custody::Custody;
 use crate::id::{ProviderId, WebhookId};
 use crate::provider::Sandbox;
 use crate::record::Key;
@@ -60,6 +61,9 @@ impl Tx<'_> {
             webhooks.in_workspace(&workspace).count() + 1,
             WEBHOOKS_MAX,
         )?;
+        let mut custody = Custody::default();
+        custody.add(self.holder()?, None);
+
         self.audit_change("create-webhook", format_args!("{workspace}/{name}"));
         self.put_webhook(Webhook {
             id,
@@ -72,6 +76,7 @@ impl Tx<'_> {
             created_at: self.date(),
             announced_at: UnixMs(0),
             deliveries: Deliveries::default(),
+            custody,
             set: String::new(),
         });
 
@@ -81,6 +86,14 @@ impl Tx<'_> {
 
     pub(super) fn update_webhook(&mut self, command: &UpdateWebhook) -> Outcome {
         let mut webhook = self.webhook(command.id)?;
+        // Those who chose the old URL get no more events, and without the old key cannot forge any.
+        if command.url.is_some() && command.key.is_some() && command.grace_ms == 0 {
+            webhook.custody.holders.clear();
+        }
+        if command.url.is_some() || command.key.is_some() {
+            webhook.custody.add(self.holder()?, None);
+        }
+
         webhook.url = command.url.clone().unwrap_or(webhook.url);
         webhook.types = command.types.clone().unwrap_or(webhook.types);
         if let Some(key) = &command.key {

@@ -70,6 +70,7 @@ impl Command {
             Self::RecordAccess(c) => {
                 highest(&[(Feature::SharedAgents, c.access == Access::SecretIssued)])
             }
+            Self::ChangeCustody(_) | Self::RecordBackup(_) => Feature::Custody.level(),
             Self::SetUserKey(_) => Feature::UserKeys.level(),
             Self::AddPerson(_) | Self::UpdatePerson(_) | Self::RemovePerson(_) => {
                 Feature::People.level()

@@ -210,6 +210,8 @@ pub enum Command {
     AddPerson(AddPerson),
     UpdatePerson(UpdatePerson),
     RemovePerson(RemovePerson),
+    ChangeCustody(ChangeCustody),
+    RecordBackup(RecordBackup),
 
     #[cfg(feature = "next-version")]
     SetNext(SetNext),

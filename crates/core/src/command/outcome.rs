@@ -248,8 +248,8 @@ pub enum Refusal {
         /// The name of the provider or connector.
         provider: Name,
     },
-    /// The person who sent a command about people has lost the admin role since.
-    #[error("only admins manage people, and the caller is no longer one")]
+    /// The person who sent the command was removed, or got another token or other roles since.
+    #[error("the caller's token or roles have changed during the call")]
     NoLongerAdmin,
 }
 

@@ -584,7 +584,7 @@ pub struct CreateClient {
     pub config: ClientConfig,
 }
 
-/// Adds a client secret. The previous one expires after `keep_old_ms`.
+/// Adds a client secret. The earlier ones expire after at most `keep_old_ms`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RotateClientSecret {
     pub id: ClientId,

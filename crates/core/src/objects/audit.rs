@@ -52,6 +52,10 @@ pub struct Origin {
     /// identifies the caller.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub name: String,
+    /// For a person, the [`changed_at`](crate::person::Person::changed_at) of the record by which the
+    /// call was authorized. Audit records leave it out.
+    #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
+    pub login: Position,
 }
 
 /// A SHA-256 digest.
@@ -384,6 +388,7 @@ mod tests {
                 name: String::new(),
                 from: "127.0.0.1".to_owned(),
                 replica: ReplicaId(2),
+                login: Default::default(),
             }),
             event: AuditEvent::Change {
                 command: "create-provider".to_owned(),

@@ -16,6 +16,7 @@ use crate::attachment::Narrowed;
 use crate::audit::AuditDigest;
 use crate::backend::Backend;
 use crate::cluster_ca::sha256;
+use crate::custody::Custody;
 use crate::encoding;
 use crate::id::{ClientId, CredentialId, CredentialKey, Name, ProviderId, Workspace};
 use crate::labels::{self, Labels};
@@ -41,8 +42,8 @@ pub mod limit {
     pub const TEXT: usize = 1024;
     /// A public key in PEM.
     pub const PUBLIC_KEY: usize = 4096;
-    /// Secrets that are valid at the same time: the newest one, and the one before it.
-    pub const SECRETS: usize = 2;
+    /// Secrets that are valid at the same time.
+    pub const SECRETS: usize = 8;
 }
 
 /// A program that reads live tokens over HTTP.
@@ -65,6 +66,9 @@ pub struct OAuthClient {
     /// The JWT assertions with which it has authenticated, so that none is accepted twice.
     #[serde(default, skip_serializing_if = "encoding::is_default")]
     pub assertions: UsedAssertions,
+    /// Its holders, and whether it is suspended.
+    #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
+    pub custody: Custody,
     /// The set of files for which `evermint apply` created it; empty if it did not.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub set: String,
@@ -169,6 +173,14 @@ pub struct IdentityRule {
 }
 
 impl ClientAuthMethod {
+    /// The digest of the newest secret, if the client logs in with one.
+    pub fn newest_secret(&self) -> Option<AuditDigest> {
+        match self {
+            Self::Secrets(secrets) => secrets.last().map(|secret| secret.digest),
+            Self::PublicKeys { .. } | Self::Certificate(_) | Self::Identity(_) => None,
+        }
+    }
+
     /// The rule of a client that logs in by identity tokens.
     pub fn identity(&self) -> Option<&IdentityRule> {
         match self {
@@ -275,6 +287,7 @@ mod tests {
             created_at: UnixMs(0),
             expiry_changed_at: UnixMs(0),
             assertions: UsedAssertions::default(),
+            custody: Custody::default(),
             set: String::new(),
         }
     }

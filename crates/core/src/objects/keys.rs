@@ -322,6 +322,7 @@ fn sealed_in_webhook(webhook: &Webhook) -> impl Iterator<Item = (Place, &Sealed)
         created_at: _,
         announced_at: _,
         deliveries: _,
+        custody: _,
         set: _,
     } = webhook;
 

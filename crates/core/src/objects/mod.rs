@@ -9,6 +9,7 @@ pub mod cluster_ca;
 pub mod cluster_issuer;
 pub mod connector;
 pub mod credential;
+pub mod custody;
 pub mod granted;
 pub mod idempotency;
 pub mod identity;

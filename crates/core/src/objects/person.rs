@@ -5,13 +5,15 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use crate::audit::AuditDigest;
 use crate::client::ClientSecret;
+use crate::custody::{Custody, Suspension};
 use crate::encoding;
-use crate::id::Name;
+use crate::id::{Name, Position};
 use crate::state::State;
 use crate::time::CalendarMs;
 
@@ -23,6 +25,9 @@ pub const CALLER_PREFIX: &str = "person:";
 
 /// The most people in a cluster. Each of their calls searches all of them for its token.
 pub const PEOPLE_MAX: usize = 1_000;
+
+/// A login that ends within this time is reported to its holder and to admins.
+pub const ENDS_SOON: Duration = Duration::from_hours(7 * 24);
 
 /// An operator with a personal token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,9 +44,28 @@ pub struct Person {
     pub added_by: String,
     /// The admin who received the current token, and may have kept a copy.
     pub token_issued_by: String,
-    /// Set by a restore: the old cluster may have removed the person after its state was saved.
+    /// Set by a restore of release 0.1.11. Feature level 13 moves it into `custody`.
     #[serde(default, skip_serializing_if = "encoding::is_default")]
     pub is_suspended: bool,
+    /// Its holders, and whether it is suspended.
+    #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
+    pub custody: Custody,
+    /// The position at which the token or the roles last changed. Recorded from feature level 13 on.
+    #[serde(default, skip_serializing_if = "encoding::is_default")]
+    pub changed_at: Position,
+}
+
+impl Person {
+    /// Why the person is suspended, if they are.
+    pub fn suspension(&self) -> Option<Suspension> {
+        let restored = self.is_suspended.then_some(Suspension::Restored);
+        self.custody.suspension().or(restored)
+    }
+}
+
+/// The person whom the audit trail names `who`, if that is one.
+pub fn named_by(who: &str) -> Option<Name> {
+    Name::new(who.strip_prefix(CALLER_PREFIX)?).ok()
 }
 
 impl State {

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use crate::attachment::Attachment;
 use crate::client::IdentityRule;
 use crate::connector::{Connection, Connector, UserId};
+use crate::custody::Custody;
 use crate::hosts::HostPattern;
 use crate::id::{
     ClientId, CredentialKey, Name, Position, ProviderId, ProviderType, SandboxId, Workspace,
@@ -194,6 +195,12 @@ pub struct Sandbox {
     /// the account that the user had before.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub accounts: BTreeMap<ProviderId, String>,
+    /// The operator who created it, as the audit trail names them. Recorded from feature level 13 on.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub creator: String,
+    /// Its holders, and whether it is suspended.
+    #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
+    pub custody: Custody,
     /// The set of files for which `evermint apply` created it; empty if it did not.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub set: String,

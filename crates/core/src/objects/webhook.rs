@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::connector::UserId;
 use crate::credential::{Credential, Refresh, Verdict};
+use crate::custody::Custody;
 use crate::id::{CredentialKey, Name, Position, WebhookId, Workspace};
 use crate::material_expiry;
 use crate::secret::Sealed;
@@ -60,8 +61,12 @@ impl Webhooks {
     /// The events to send at `now`: first attempts before retries, and the oldest first within each
     /// group.
     pub fn due(&self, id: WebhookId, now: UnixMs) -> impl Iterator<Item = (u64, &Arc<Event>)> {
-        let deliveries = self.all.get(&id).map(|webhook| &webhook.deliveries);
-        let is_open = deliveries.is_some_and(|d| !d.is_gone && d.paused_until <= now);
+        let is_open = self.all.get(&id).is_some_and(|webhook| {
+            let deliveries = &webhook.deliveries;
+            !deliveries.is_gone
+                && deliveries.paused_until <= now
+                && webhook.custody.suspension().is_none()
+        });
 
         // One pass for the first attempts, and one for the retries. None while deliveries pause.
         let rounds = [false, true].into_iter().filter(move |_| is_open);
@@ -102,6 +107,9 @@ pub struct Webhook {
     pub announced_at: UnixMs,
     /// The state of its deliveries.
     pub deliveries: Deliveries,
+    /// Its holders, and whether it is suspended.
+    #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
+    pub custody: Custody,
     /// The set of files to which it belongs; empty if `evermint apply` did not create it.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub set: String,

@@ -152,6 +152,8 @@ fn allowed_sender(command: &Command) -> AllowedSender<'_> {
         | Command::AddPerson(_)
         | Command::UpdatePerson(_)
         | Command::RemovePerson(_)
+        | Command::ChangeCustody(_)
+        | Command::RecordBackup(_)
         | Command::ChangeIssuer(_)
         | Command::AddDataKey(_)
         | Command::ReplaceClusterCa(_)
@@ -187,6 +189,7 @@ pub fn admit(
                 name: String::new(),
                 from: String::new(),
                 replica: sender,
+                login: Default::default(),
             });
             None
         }

@@ -11,7 +11,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::id::SandboxTokenId;
-use crate::time::CalendarMs;
+use crate::time::{CalendarMs, UnixMs};
 
 /// Maximum number of ends that are remembered for a sandbox.
 pub const ENDS_MAX: usize = 8;
@@ -36,6 +36,9 @@ pub struct ChainEnd {
     pub token: SandboxTokenId,
     /// Whether the second holder was reported.
     pub is_reported: bool,
+    /// When the holder got the token, by the cluster clock. Recorded from feature level 13 on.
+    #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
+    pub renewed_at: UnixMs,
 }
 
 /// Records a renewal in `ends`, the ends of all chains of a sandbox with the newest last. Returns
@@ -55,6 +58,7 @@ pub(crate) fn record(ends: &mut Vec<ChainEnd>, renewal: &Renewal) -> bool {
         issued: renewal.issued,
         token: renewal.new,
         is_reported: was_reported || is_shared,
+        renewed_at: UnixMs(0),
     });
     if ends.len() > ENDS_MAX {
         ends.remove(0);

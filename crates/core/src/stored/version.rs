@@ -215,6 +215,9 @@ pub enum Feature {
     /// A lost mint records whether its replica kept running, and the status of a refused grant says
     /// if a lost response is the likely cause.
     CountedLosses,
+    /// Objects record who holds their secrets, and can be suspended. Sandboxes record their creator,
+    /// for the role `runner`. A client keeps all replaced secrets until their grace periods end.
+    Custody,
 }
 
 impl Feature {
@@ -285,7 +288,9 @@ impl Feature {
             | Self::PackedRecords
             | Self::AnnouncedReaders => LEVEL_11,
             Self::People | Self::RareConnectionRetries | Self::EarlyRounds => LEVEL_12,
-            Self::PromptRetries | Self::CountedLosses | Self::KeptAccounts => LEVEL_13,
+            Self::PromptRetries | Self::CountedLosses | Self::KeptAccounts | Self::Custody => {
+                LEVEL_13
+            }
         }
     }
 }

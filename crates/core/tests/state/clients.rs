@@ -31,7 +31,7 @@ fn rotate(secret: &str, keep_old_ms: u64) -> Command {
 }
 
 #[test]
-fn a_rotated_secret_is_valid_for_the_given_time_and_two_are_kept() {
+fn a_rotated_secret_is_valid_for_the_given_time_also_after_a_further_rotation() {
     let mut w = world();
     w.done(rotate("second", 1_000));
     let valid = |w: &World| {
@@ -41,8 +41,10 @@ fn a_rotated_secret_is_valid_for_the_given_time_and_two_are_kept() {
     };
     assert_eq!(valid(&w), ["first", "second"]);
     w.done(rotate("third", 5_000));
+    assert_eq!(valid(&w), ["first", "second", "third"]);
+    w.wait(1_000);
     assert_eq!(valid(&w), ["second", "third"]);
-    w.wait(5_000);
+    w.wait(4_000);
     assert_eq!(valid(&w), ["third"]);
     // A leaked secret ends at once.
     w.done(rotate("first", 0));

@@ -27,6 +27,7 @@ fn caller(replica: ReplicaId) -> Origin {
         name: String::new(),
         from: "192.0.2.1".to_owned(),
         replica,
+        login: Default::default(),
     }
 }
 

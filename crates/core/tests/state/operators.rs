@@ -603,6 +603,7 @@ fn refuse(w: &mut World, who: &str) -> Trail {
         name: String::new(),
         from: "10.0.0.1".to_owned(),
         replica: REPLICA,
+        login: Default::default(),
     };
     let refused = RefusedCalls {
         method: "/m".to_owned(),
@@ -672,6 +673,7 @@ fn refused_calls_are_recorded_with_their_callers_and_in_bounds() {
             name: String::new(),
             from: "10.0.0.1".to_owned(),
             replica: REPLICA,
+            login: Default::default(),
         };
         let refused = RefusedCalls {
             method: "/m".to_owned(),
@@ -734,6 +736,13 @@ fn a_person_who_is_no_longer_an_admin_changes_no_people() {
             from: String::new(),
             replica: ReplicaId(1),
             name: String::new(),
+            login: w
+                .state
+                .people
+                .values()
+                .find(|p| p.name.as_str() == person)
+                .map(|p| p.changed_at)
+                .unwrap_or_default(),
         };
         w.apply(&Proposal {
             request: RequestId(request),

@@ -4,6 +4,7 @@
 use anyhow::Result;
 use clap::Subcommand;
 use evermint_cli::common::gateways::ClientArgs;
+use evermint_cli::context::GivenOptions;
 
 use super::prepare::{self, PrepareArgs};
 use super::recovery::{self, InitArgs, RecoverArgs, RestoreArgs};
@@ -27,9 +28,9 @@ pub enum ClusterCommand {
 }
 
 impl ClusterCommand {
-    pub async fn run(self, client: &ClientArgs) -> Result<()> {
+    pub async fn run(self, client: &ClientArgs, given: &GivenOptions) -> Result<()> {
         match self {
-            Self::Prepare(args) => Box::pin(args.run(client)).await,
+            Self::Prepare(args) => Box::pin(args.run(client, given.is_flag("context"))).await,
             Self::Running(command) => command.run(client).await,
             Self::Init(args) => recovery::init(*args, client.output).await,
             Self::Restore(args) => recovery::restore(*args, client.output).await,

@@ -199,9 +199,10 @@ fn show(settings: &Settings, restarted: &Restarted, out: OutputFormat) -> Result
     }
 
     let stopped = restarted.stopped.len();
-    let suspended = restarted.suspended_people;
+    let suspended = restarted.suspended;
     let result = json!({
-        "data_dir": dir, "replica": replica, "stopped": stopped, "suspended_people": suspended,
+        "data_dir": dir, "replica": replica, "stopped": stopped, "suspended": suspended,
+        "suspended_people": restarted.suspended_people,
     });
     out.show_as(&result, |page| {
         page.line(format!(
@@ -227,12 +228,11 @@ fn show(settings: &Settings, restarted: &Restarted, out: OutputFormat) -> Result
             page.line(Cell::new(text, Tone::Warn));
         }
         if suspended > 0 {
-            let subject = counted(suspended, "person is", "people are");
             let text = format!(
-                "{subject} suspended, because the old cluster may have removed them or changed \
-                 their access since. With the admin token, review them with `evermint person list \
-                 --gateway NEW_URL`, and resume each with `evermint person update NAME --resume \
-                 --gateway NEW_URL`."
+                "all people, clients, sandboxes and webhooks ({suspended}) are suspended, because \
+                 the old cluster may have ended their access since. With the admin token, review \
+                 them with `evermint access list --gateway NEW_URL`, and resume them with \
+                 `evermint access resume --all --gateway NEW_URL`."
             );
             page.line(Cell::new(text, Tone::Warn));
         }

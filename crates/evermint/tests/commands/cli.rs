@@ -253,9 +253,7 @@ fn lists(text: &str, key: &str) -> Vec<Vec<String>> {
 #[test]
 fn deployed_command_lines_parse() {
     let compose = deployed("compose.yaml");
-    let mut commands = lists(&compose, "command: ");
-    // This one copies the key, with a program of the system.
-    commands.retain(|command| command[0] != "install");
+    let commands = lists(&compose, "command: ");
     assert_eq!(commands.len(), 3);
     commands.iter().for_each(|c| runs(c));
     // After a disk was replaced, the replica must not start a second cluster: no replica has

@@ -151,8 +151,10 @@ async fn a_gateway_and_its_credentials_come_from_one_source() {
     let foreign = format!("--gateway {}", staging.url);
     let alias = format!("--gateway {}", prod.url.replace("127.0.0.1", "localhost"));
     run(&exported, "context set staging --workspace default");
-    let moved = run(&[], &format!("context set prod {foreign}"));
-    assert!(moved.err.contains("give the credentials"), "{moved:#?}");
+    for credentials in [String::new(), format!(" --admin-token-file {token}")] {
+        let moved = run(&[], &format!("context set prod {foreign}{credentials}"));
+        assert!(moved.err.contains("context delete prod"), "{moved:#?}");
+    }
     let listed = run(&exported, "context list");
     assert!(
         listed.err.contains("EVERMINT_GATEWAY is set"),

@@ -77,7 +77,7 @@ impl Host {
         self.run(&format!("if {command} 2>&1; then exit 1; fi"))
     }
 
-    fn wait_for(&self, condition: &str) {
+    pub(crate) fn wait_for(&self, condition: &str) {
         self.run(&format!(
             "timeout 60 sh -c 'until {condition}; do sleep 0.2; done'"
         ));

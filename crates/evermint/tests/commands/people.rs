@@ -17,7 +17,7 @@ async fn a_colleague_works_with_the_printed_line_until_they_are_removed() {
         "provider create crm --type generic --credential KEY=value --workspace team",
     ));
     let added = env.run_ok(&words(
-        "person add alice --role editor@team --out alice.token",
+        "person add alice --role runner@team --out alice.token",
     ));
     let token = std::fs::read_to_string(env.path().join("alice.token")).unwrap();
     assert!(token.starts_with("evermint-person-"));
@@ -34,6 +34,14 @@ async fn a_colleague_works_with_the_printed_line_until_they_are_removed() {
     colleague
         .run("sandbox create box --provider crm")
         .succeeds();
+    colleague
+        .run("sandbox token box --out box.token")
+        .succeeds();
+    colleague
+        .run("provider delete crm --yes")
+        .fails_with(1, "role 'maintainer' required");
+    let worker = "agent run --sandbox box --sandbox-token-file box.token -- true";
+    colleague.run(worker).succeeds();
     colleague
         .run("person add accomplice --role admin --out accomplice.token")
         .fails_with(1, "role 'admin' required");
@@ -68,18 +76,23 @@ async fn a_colleague_works_with_the_printed_line_until_they_are_removed() {
     assert_eq!(events.status(), StatusCode::OK);
 
     let listed = env.run_ok(&["person", "list"]);
-    assert!(listed.out.contains("editor@team"), "{listed:?}");
+    assert!(listed.out.contains("runner@team"), "{listed:?}");
     assert!(
         !env.run_ok(&["export", "--all-workspaces"])
             .out
             .contains("alice")
     );
 
-    let removed = env.run_ok(&["person", "remove", "alice"]);
-    let start = "person alice removed\n\
-                 these keep working; end those that you do not need:\n  \
-                 sandbox team/box (created by alice): `evermint sandbox delete box --workspace team";
+    env.run(&words("person remove alice"))
+        .fails_with(1, "still work: sandbox/team/box.");
+    let removed = env.run_ok(&words("person remove alice --suspend"));
+    let start = "person alice was already removed\n\
+                 sandbox/team/box is suspended: delete it, or replace its secret with `evermint \
+                 sandbox revoke box --workspace team";
     assert!(removed.out.starts_with(start), "{removed:?}");
+    colleague
+        .run(worker)
+        .fails_with(1, "the sandbox is suspended");
 
     let refused = colleague.run(run).fails_with(1, "its person was removed");
     assert!(
@@ -117,7 +130,10 @@ fn a_restore_brings_nobody_back_until_an_admin_resumes_them() {
     host.refused("grep -rl -f leaver log old backup");
 
     let restored = host.run("evermint cluster restore backup --kek-file kek --data-dir new");
-    assert!(restored.contains("2 people are suspended"), "{restored}");
+    assert!(
+        restored.contains("webhooks (2) are suspended"),
+        "{restored}"
+    );
     let _new = host.serve("--data-dir new");
     let refused = host.refused("evermint person update leaver --resume --admin-token-file leaver");
     let expected = "the access of leaver is suspended, because the cluster was restored; an admin \
@@ -157,5 +173,39 @@ fn slips_of_an_admin_mix_up_no_colleagues() {
 
     let changed = host.run("evermint person update kim --role reader@taem 2>&1");
     assert!(changed.contains("workspace taem is empty"), "{changed}");
-    assert!(changed.contains("keep their access"), "{changed}");
+}
+
+#[test]
+fn an_unusable_new_admin_token_ends_the_old_one() {
+    let host = Host::new().with("EVERMINT_ADMIN_TOKEN_FILE", "old");
+    host.run("evermint cluster init --data-dir data --kek-out kek --admin-token-out old");
+    host.run("cp -p old admin; evermint keygen --out new");
+    let _replica = host.serve("--data-dir data --admin-token-file admin");
+
+    // A file that is missing for a moment locks nobody out.
+    host.run("mv admin away");
+    host.wait_for("grep -q \"cannot load the admin token\" log");
+    host.run("evermint whoami");
+
+    host.run("install -m 666 new admin");
+    host.wait_for("! evermint whoami");
+    host.run("chmod 600 admin");
+    host.wait_for("evermint whoami --admin-token-file new");
+    host.refused("evermint whoami");
+}
+
+#[test]
+fn doctor_and_a_persons_commands_name_a_login_that_ends() {
+    let host = Host::new().with("EVERMINT_ADMIN_TOKEN_FILE", "admin");
+    host.run("evermint cluster init --data-dir data --kek-out kek --admin-token-out admin");
+    let _replica = host.serve("--data-dir data");
+    host.run("evermint person add al --role runner@default --ttl 3d --out al");
+
+    let own = host.run("evermint provider list --admin-token-file al 2>&1");
+    assert!(own.contains("your personal token expires in"), "{own}");
+    let doctor = host.run("evermint doctor || true");
+    assert!(
+        doctor.contains("person/al has a login that ends within a week"),
+        "{doctor}"
+    );
 }

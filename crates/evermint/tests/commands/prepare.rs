@@ -259,7 +259,10 @@ fn a_context_that_points_to_a_balancer_gets_no_hosts() {
         "context set prod --gateway https://127.0.0.9:1 --admin-token-file prod/admin-token";
     operator.cli.run(balancer).succeeds();
 
-    operator.prepare("127.0.0.4");
+    let unclear = operator.cli.run("cluster prepare 127.0.0.4");
+    unclear.fails_with(1, "cluster prepare 127.0.0.4 --add");
+    assert!(!operator.path("prod/127.0.0.4").exists());
+    operator.prepare("--add 127.0.0.4");
     assert_eq!(operator.gateways(), "127.0.0.9:1");
 }
 
@@ -343,7 +346,7 @@ async fn the_keys_are_compared_with_those_of_the_running_cluster() {
     fs::write(operator.path("prod/admin-token"), token).unwrap();
 
     fs::copy(operator.path("other/kek"), operator.path("prod/kek")).unwrap();
-    let ran = operator.cli.run("cluster prepare 127.0.0.4");
+    let ran = operator.cli.run("cluster prepare --add 127.0.0.4");
     ran.fails_with(1, "but the cluster uses the key");
     assert!(!operator.path("prod/127.0.0.4").exists());
     replica.kill().await;

@@ -23,6 +23,12 @@ impl AdminToken {
         *digest = sha256(token.expose());
     }
 
+    /// Refuses every token until the next [`replace`](Self::replace).
+    pub fn end(&self) {
+        // No token has this digest.
+        *self.0.write().unwrap_or_else(PoisonError::into_inner) = [0; 32];
+    }
+
     /// The login of a caller who presents `token`; `None` if it is not the admin token.
     pub(super) fn log_in(&self, token: &[u8]) -> Option<AdminLogin> {
         let presented = sha256(token);

@@ -321,12 +321,15 @@ impl Authenticator {
         }
     }
 
-    /// Checks expiry and revocation of a sandbox token. An unknown sandbox may have been created a
+    /// Checks expiry and revocation of a sandbox token. A sandbox may have been created or resumed a
     /// moment ago: the replica catches up with the leader before it refuses the token.
     pub(super) async fn check_sandbox(&self, claims: SandboxClaims) -> Result<Caller, Error> {
         let now = self.replica.now();
         let mut checked = claims.check(&self.replica.latest(), now);
-        if checked == Err(TokenError::Unknown) {
+        if matches!(
+            checked,
+            Err(TokenError::Unknown | TokenError::Suspended(..))
+        ) {
             self.replica.catch_up().await?;
             checked = claims.check(&self.replica.latest(), now);
         }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use evermint_core::audit::{Origin, TEXT_MAX};
 use evermint_core::client::OAuthClient;
-use evermint_core::id::{ReplicaId, Workspace};
+use evermint_core::id::{Position, ReplicaId, Workspace};
 use evermint_core::person::Person;
 use evermint_core::port::StateView;
 use evermint_core::state::State;
@@ -128,6 +128,14 @@ impl Operator {
 }
 
 impl Caller {
+    /// The caller's record at the time of the login, if they are a person.
+    pub(crate) fn person(&self) -> Option<&Person> {
+        match self {
+            Self::Operator(operator) => operator.person.as_deref(),
+            Self::Anyone | Self::Sandbox(_) | Self::Client(_) => None,
+        }
+    }
+
     /// The caller's client, if it is a backend.
     pub(crate) fn backend(&self) -> Option<&OAuthClient> {
         match self {
@@ -314,6 +322,9 @@ pub(crate) fn origin(caller: Option<&Caller>, from: Option<IpAddr>, replica: Rep
     };
     name.truncate(name.floor_char_boundary(TEXT_MAX));
     Origin {
+        login: caller
+            .and_then(Caller::person)
+            .map_or(Position(0), |person| person.changed_at),
         who,
         name,
         from: from.map(|ip| ip.to_string()).unwrap_or_default(),

@@ -40,7 +40,7 @@ impl ClientSession {
     /// Admits a client whose proof is verified. `now` is the cluster clock.
     ///
     /// # Errors
-    /// `UNAUTHENTICATED` if it has expired; `PERMISSION_DENIED` from a network that it may not use.
+    /// `UNAUTHENTICATED` if it has expired or is suspended; `PERMISSION_DENIED` from a network that it may not use.
     pub(super) fn begin(
         client: Arc<OAuthClient>,
         proof: Proof,
@@ -50,6 +50,9 @@ impl ClientSession {
         if client.is_expired(now) {
             let message = "the client has expired; an operator has to create a new one";
             return Err(error::new(Reason::ClientExpired, message));
+        }
+        if let Some(cause) = client.custody.suspension() {
+            return Err(TokenError::Suspended("client", cause).into());
         }
         if !client.is_allowed_from(from) {
             return Err(error::new(
@@ -78,6 +81,9 @@ impl Proof {
         let state = view.state();
         let now = view.now();
         let current = state.clients.get(&client).ok_or(TokenError::Revoked)?;
+        if let Some(cause) = current.custody.suspension() {
+            return Err(TokenError::Suspended("client", cause));
+        }
         let proof_remaining = match (self, &current.config.login) {
             (Proof::Secret(digest), ClientAuthMethod::Secrets(secrets)) => {
                 let secret = secrets.iter().find(|secret| secret.digest == digest);

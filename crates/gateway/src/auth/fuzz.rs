@@ -60,6 +60,8 @@ fn fuzz_a_token_says_what_was_signed_or_nothing() {
             expires_at: None,
             set: String::new(),
             user: None,
+            creator: String::new(),
+            custody: Default::default(),
         };
         let chain = RenewalChain {
             issued: date,

@@ -7,7 +7,7 @@ use crate::auth::policy::RoleScope::{
     Anywhere, Everywhere, Workspace, WorkspaceOrAll, WorkspaceOrPlatform,
 };
 use crate::auth::policy::{AllowedCallers, MethodPolicy, RoleScope};
-use crate::auth::roles::Role::{Admin, Editor, Known, Maintainer, Reader};
+use crate::auth::roles::Role::{Admin, Editor, Known, Maintainer, Reader, Runner};
 
 const fn row(
     path: &'static str,
@@ -83,27 +83,28 @@ pub const METHODS: &[MethodPolicy] = &[
     // The response contains a live token, as a bundle does.
     row("/evermint.v1.Inference/ResolveRoute", Operator(Editor), "sandbox:write", Workspace),
 
-    // A sandbox's secret works only through a shared agent, so none of these leads to a token.
-    row("/evermint.v1.Sandboxes/CreateSandbox", BackendOr(Editor), "sandbox:write", Workspace),
+    // A sandbox's secret works only through a shared agent, so none of these leads a backend to a
+    // token. Like a backend, a runner can use only the sandboxes that it has created.
+    row("/evermint.v1.Sandboxes/CreateSandbox", BackendOr(Runner), "sandbox:write", Workspace),
     row("/evermint.v1.Sandboxes/GetSandbox", BackendOr(Reader), "sandbox:read", Workspace),
     row("/evermint.v1.Sandboxes/ListSandboxes", BackendOr(Reader), "sandbox:read", WorkspaceOrAll),
-    row("/evermint.v1.Sandboxes/DeleteSandbox", BackendOr(Editor), "sandbox:write", Workspace),
-    row("/evermint.v1.Sandboxes/AttachProvider", BackendOr(Editor), "sandbox:write", Workspace),
-    row("/evermint.v1.Sandboxes/SetAttachment", BackendOr(Editor), "sandbox:write", Workspace),
-    row("/evermint.v1.Sandboxes/DetachProvider", BackendOr(Editor), "sandbox:write", Workspace),
-    row("/evermint.v1.Sandboxes/IssueSandboxEnvironment", BackendOr(Editor), "sandbox:write", Workspace),
-    row("/evermint.v1.Sandboxes/IssueSandboxSecret", BackendOr(Editor), "sandbox:write", Workspace),
+    row("/evermint.v1.Sandboxes/DeleteSandbox", BackendOr(Runner), "sandbox:write", Workspace),
+    row("/evermint.v1.Sandboxes/AttachProvider", BackendOr(Runner), "sandbox:write", Workspace),
+    row("/evermint.v1.Sandboxes/SetAttachment", BackendOr(Runner), "sandbox:write", Workspace),
+    row("/evermint.v1.Sandboxes/DetachProvider", BackendOr(Runner), "sandbox:write", Workspace),
+    row("/evermint.v1.Sandboxes/IssueSandboxEnvironment", BackendOr(Runner), "sandbox:write", Workspace),
+    row("/evermint.v1.Sandboxes/IssueSandboxSecret", BackendOr(Runner), "sandbox:write", Workspace),
 
-    row("/evermint.v1.SandboxTokens/IssueSandboxToken", Operator(Editor), "sandbox:write", Workspace),
+    row("/evermint.v1.SandboxTokens/IssueSandboxToken", Operator(Runner), "sandbox:write", Workspace),
     row("/evermint.v1.SandboxTokens/RenewSandboxToken", Sandbox, "", Anywhere),
-    row("/evermint.v1.SandboxTokens/RevokeSandboxTokens", Operator(Editor), "sandbox:write", Workspace),
+    row("/evermint.v1.SandboxTokens/RevokeSandboxTokens", Operator(Runner), "sandbox:write", Workspace),
 
     // Bundles contain live tokens, which readers may not see.
-    row("/evermint.v1.Bundles/GetBundle", SandboxOr(Editor), "sandbox:write", RoleScope::Sandbox),
-    row("/evermint.v1.Bundles/WatchBundle", SandboxOr(Editor), "sandbox:write", RoleScope::Sandbox),
-    row("/evermint.v1.Bundles/ReportToken", SandboxOr(Editor), "sandbox:write", RoleScope::Sandbox),
+    row("/evermint.v1.Bundles/GetBundle", SandboxOr(Runner), "sandbox:write", RoleScope::Sandbox),
+    row("/evermint.v1.Bundles/WatchBundle", SandboxOr(Runner), "sandbox:write", RoleScope::Sandbox),
+    row("/evermint.v1.Bundles/ReportToken", SandboxOr(Runner), "sandbox:write", RoleScope::Sandbox),
 
-    row("/evermint.v1.Calls/ReportCalls", SandboxOr(Editor), "sandbox:write", RoleScope::Sandbox),
+    row("/evermint.v1.Calls/ReportCalls", SandboxOr(Runner), "sandbox:write", RoleScope::Sandbox),
     row("/evermint.v1.Calls/CheckIn", Agent, "", Anywhere),
     row("/evermint.v1.Calls/ListCalls", BackendOr(Reader), "sandbox:read", Workspace),
 
@@ -135,6 +136,8 @@ pub const METHODS: &[MethodPolicy] = &[
     row("/evermint.v1.People/ListPeople", Operator(Admin), "config:read", Everywhere),
     row("/evermint.v1.People/UpdatePerson", Operator(Admin), "evermint:all", Everywhere),
     row("/evermint.v1.People/RemovePerson", Operator(Admin), "config:write", Everywhere),
+    row("/evermint.v1.People/ListAccess", Operator(Admin), "config:read", Everywhere),
+    row("/evermint.v1.People/ResumeAccess", Operator(Admin), "evermint:all", Everywhere),
 
     // The replicas send requests to the receivers that editors have named.
     row("/evermint.v1.Webhooks/CreateWebhook", Operator(Editor), "provider:write", Workspace),

@@ -12,7 +12,7 @@ mod fuzz;
 pub(crate) mod identity;
 pub(crate) mod login_throttle;
 mod methods;
-mod person;
+pub(crate) mod person;
 pub(crate) mod policy;
 pub(crate) mod roles;
 pub(crate) mod sandbox_token;

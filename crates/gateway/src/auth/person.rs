@@ -3,11 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use evermint_core::custody::Suspension;
 use evermint_core::person::Person;
 use evermint_core::port::StateView;
 use evermint_core::suggest;
 use evermint_proto::reason::Reason;
 
+use crate::auth::caller::Caller;
 use crate::error::{self, Error};
 use crate::replica_state::ReplicaState;
 
@@ -34,6 +36,19 @@ pub(super) async fn identify(replica: &ReplicaState, token: &[u8]) -> Result<Arc
     find()
 }
 
+/// Confirms with the leader that a person still has access, before they get a secret or change
+/// something. Other callers keep their access at a replica that is cut off.
+///
+/// # Errors
+/// `UNAUTHENTICATED`; `UNAVAILABLE` without a leader.
+pub(crate) async fn confirm(replica: &ReplicaState, caller: &Caller) -> Result<(), Error> {
+    if caller.person().is_some() {
+        Box::pin(replica.catch_up()).await?;
+        caller.check(&*replica.view)?;
+    }
+    Ok(())
+}
+
 /// How much longer a login is valid that began with the record `identified`.
 ///
 /// # Errors
@@ -46,11 +61,13 @@ pub(super) fn remaining(identified: &Person, view: &dyn StateView) -> Result<Dur
         .filter(|current| current.token == identified.token)
         .ok_or_else(unknown_token)?;
 
-    if current.is_suspended {
+    if let Some(cause) = current.suspension() {
+        let remedy = match cause {
+            Suspension::Restored => suggest!("person update {} --resume", name),
+            Suspension::HolderLeft => suggest!("person update {} --out FILE", name),
+        };
         let message = format!(
-            "the access of {name} is suspended, because the cluster was restored; an admin can \
-             resume it with {}",
-            suggest!("person update {} --resume", name)
+            "the access of {name} is suspended, because {cause}; an admin can resume it with {remedy}"
         );
         return Err(error::new(Reason::TokenRevoked, message));
     }

@@ -1,7 +1,7 @@
 //! Roles of operators, and the rules that grant them for claims of a token or names of a
 //! certificate.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
 
@@ -11,7 +11,7 @@ use evermint_core::person::Person;
 use evermint_core::profile::Scope;
 use serde::{Deserialize, Serialize};
 
-/// The role of an operator. Each role includes those before it.
+/// The role of an operator. Each role includes those before it, but a maintainer is no runner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, strum::Display)]
 #[strum(serialize_all = "kebab-case")]
 pub enum Role {
@@ -19,6 +19,9 @@ pub enum Role {
     Known,
     /// Reads everything except secrets.
     Reader,
+    /// Runs programs with the providers of a workspace: creates sandboxes, and changes and reads
+    /// those that it has created.
+    Runner,
     /// Changes providers and their refreshes. Never reads live tokens, and does not decide where
     /// they are sent.
     Maintainer,
@@ -26,6 +29,13 @@ pub enum Role {
     Editor,
     /// Does everything, in every workspace.
     Admin,
+}
+
+impl Role {
+    /// Whether this role may do everything that `other` may.
+    pub fn includes(self, other: Self) -> bool {
+        self >= other && (self, other) != (Self::Maintainer, Self::Runner)
+    }
 }
 
 /// Where a role has to be held.
@@ -56,54 +66,50 @@ impl From<&Scope> for RoleTarget {
     }
 }
 
-/// The roles of one operator.
+/// The roles of one operator, each with its workspace; `None` stands for all of them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Roles {
-    everywhere: Option<Role>,
-    workspaces: BTreeMap<Workspace, Role>,
-}
+pub struct Roles(BTreeSet<(Option<Workspace>, Role)>);
 
 impl Roles {
     /// The workspaces in which a role is held by name.
     pub fn workspaces(&self) -> impl Iterator<Item = &Workspace> {
-        self.workspaces.keys()
+        BTreeSet::from_iter(self.0.iter().flat_map(|(workspace, _)| workspace)).into_iter()
     }
 
-    /// Each role with its workspace; `None` stands for all of them.
+    /// Each role with its workspace. Those in all workspaces come last.
     pub(crate) fn each(&self) -> impl Iterator<Item = (Option<&Workspace>, Role)> {
-        let own = self.workspaces.iter().map(|(w, role)| (Some(w), *role));
-        own.chain(self.everywhere.map(|role| (None, role)))
+        let all = self.0.iter().map(|(w, role)| (w.as_ref(), *role));
+        let named = all.clone().filter(|(w, _)| w.is_some());
+        named.chain(all.filter(|(w, _)| w.is_none()))
     }
 
     /// The admin role, in every workspace.
     pub fn admin() -> Self {
-        Self {
-            everywhere: Some(Role::Admin),
-            workspaces: BTreeMap::new(),
-        }
+        Self(BTreeSet::from([(None, Role::Admin)]))
     }
 
     /// Adds a role in one workspace, or with `None` in all. The admin role always counts for all.
     pub fn add(&mut self, role: Role, workspace: Option<Workspace>) {
-        match workspace {
-            Some(workspace) if role < Role::Admin => {
-                let held = self.workspaces.entry(workspace).or_insert(role);
-                *held = role.max(*held);
-            }
-            Some(_) | None => self.everywhere = self.everywhere.max(Some(role)),
+        let place = workspace.filter(|_| role != Role::Admin);
+        let mut roles = self.0.iter();
+        if !roles.any(|(w, held)| *w == place && held.includes(role)) {
+            self.0
+                .retain(|(w, held)| *w != place || !role.includes(*held));
+            self.0.insert((place, role));
         }
     }
 
     /// Whether these roles include `role` on `target`.
     pub(crate) fn hold(&self, role: Role, target: &RoleTarget) -> bool {
-        let in_workspace = match target {
-            RoleTarget::Anywhere => self.workspaces.values().max(),
-            RoleTarget::Everywhere => None,
-            RoleTarget::Platform => return self.everywhere == Some(Role::Admin),
-            RoleTarget::In(workspace) => self.workspaces.get(workspace),
+        let applies = |(workspace, held): &(Option<Workspace>, Role)| match target {
+            RoleTarget::Platform => *held == Role::Admin,
+            RoleTarget::Anywhere => held.includes(role),
+            RoleTarget::Everywhere => held.includes(role) && workspace.is_none(),
+            RoleTarget::In(wanted) => {
+                held.includes(role) && workspace.as_ref().is_none_or(|own| own == wanted)
+            }
         };
-        let held = self.everywhere.max(in_workspace.copied());
-        held.unwrap_or(Role::Known) >= role
+        (role == Role::Known && *target != RoleTarget::Platform) || self.0.iter().any(applies)
     }
 }
 
@@ -127,14 +133,14 @@ pub(crate) struct RoleGrant {
 /// A malformed [`RoleGrant`].
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "must be admin, or ROLE@WORKSPACE with the role editor, maintainer or reader, and * for all workspaces"
+    "must be admin, or ROLE@WORKSPACE with the role editor, maintainer, runner or reader, and * for all workspaces"
 )]
 pub(crate) struct NotAGrant;
 
 /// A malformed rule.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{0:?} is not a role rule; write VALUE=admin, or VALUE=ROLE@WORKSPACE with the role editor, maintainer or reader, and * for all workspaces"
+    "{0:?} is not a role rule; write VALUE=admin, or VALUE=ROLE@WORKSPACE with the role editor, maintainer, runner or reader, and * for all workspaces"
 )]
 pub struct NotARule(String);
 
@@ -151,7 +157,7 @@ impl Roles {
     }
 
     /// The roles in the record of a person.
-    pub(super) fn from_person(person: &Person) -> Self {
+    pub(crate) fn from_person(person: &Person) -> Self {
         let mut roles = Self::default();
         for grant in person
             .roles
@@ -171,6 +177,7 @@ impl FromStr for RoleGrant {
         let (role, workspace) = match text.split_once('@') {
             None if text == "admin" => (Role::Admin, "*"),
             Some(("reader", workspace)) => (Role::Reader, workspace),
+            Some(("runner", workspace)) => (Role::Runner, workspace),
             Some(("maintainer", workspace)) => (Role::Maintainer, workspace),
             Some(("editor", workspace)) => (Role::Editor, workspace),
             _ => return Err(NotAGrant),
@@ -233,6 +240,7 @@ mod tests {
             "ops=admin",
             "dev=editor@team-a",
             "ci=maintainer@team-a",
+            "staff=runner@team-a",
             "all=reader@*",
             "CN=ops,OU=x=editor@*",
             "uri:spiffe://example.org/ns/prod/*=editor@prod",
@@ -257,6 +265,28 @@ mod tests {
             "ops=admin@team-a",
         ] {
             assert!(text.parse::<RoleRule>().is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn neither_a_maintainer_nor_a_runner_includes_the_other() {
+        let rules = ["m=maintainer@one", "r=runner@one", "e=editor@one"];
+        let rules = rules.map(|rule| rule.parse().unwrap());
+        let one = RoleTarget::In("one".parse().unwrap());
+        for (values, expected) in [
+            ("m", [true, false, true, false]),
+            ("r", [true, true, false, false]),
+            ("m r", [true, true, true, false]),
+            ("e", [true, true, true, true]),
+        ] {
+            let values = Vec::from_iter(values.split(' ').map(str::to_owned));
+            let roles = Roles::granted(&rules, &values);
+            let asked = [Role::Reader, Role::Runner, Role::Maintainer, Role::Editor];
+            assert_eq!(
+                asked.map(|role| roles.hold(role, &one)),
+                expected,
+                "{values:?}"
+            );
         }
     }
 

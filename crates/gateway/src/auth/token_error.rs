@@ -1,5 +1,7 @@
 //! The ends of a login.
 
+use evermint_core::custody::Suspension;
+use evermint_core::suggest;
 use evermint_proto::reason::Reason;
 
 use crate::error::{self, Error};
@@ -15,13 +17,17 @@ pub(crate) enum TokenError {
     /// The sandbox is deleted, or this replica has not applied its creation yet.
     #[error("the token's sandbox has expired or was deleted")]
     Unknown,
+    /// An admin can resume it.
+    #[error("the {0} is suspended, because {1}; an admin can review that with {list}", list = suggest!("access list"))]
+    Suspended(&'static str, Suspension),
 }
 
 impl From<TokenError> for Error {
     fn from(error: TokenError) -> Self {
         let reason = match error {
             TokenError::Expired => Reason::TokenExpired,
-            TokenError::Revoked => Reason::TokenRevoked,
+            // With this reason, agents of every release drop their tokens and keep trying.
+            TokenError::Revoked | TokenError::Suspended(..) => Reason::TokenRevoked,
             TokenError::Unknown => Reason::TokenUnknown,
         };
         error::new(reason, error.to_string())

@@ -25,6 +25,7 @@ use evermint_core::network::IpNetwork;
 use evermint_core::provider::{Labels, Provider};
 use evermint_core::secret::Secret;
 use evermint_core::time::{CalendarMs, UnixMs, millis};
+use evermint_core::version::Feature;
 use uuid::Uuid;
 use zeroize::Zeroizing;
 
@@ -332,7 +333,7 @@ impl Operations {
         checked
     }
 
-    /// Creates a new secret for a client. The previous one stays valid for `keep_old`.
+    /// Creates a new secret for a client. The earlier ones stay valid for at most `keep_old`.
     pub(crate) async fn rotate_client_secret(
         &self,
         call: &Call,
@@ -341,7 +342,21 @@ impl Operations {
         keep_old: Duration,
     ) -> Result<Written<ClientWithSecret>, Error> {
         let permit = call.require(Role::Editor, workspace)?;
-        let id = self.find::<OAuthClient>(workspace, name).await?.id;
+        let client = self.find::<OAuthClient>(workspace, name).await?;
+        let id = client.id;
+
+        // An earlier level would end the oldest secret, which may be the one in use.
+        if let ClientAuthMethod::Secrets(secrets) = &client.config.login
+            && secrets
+                .iter()
+                .filter(|s| s.is_valid(self.replica.now()))
+                .count()
+                > 1
+            && !keep_old.is_zero()
+        {
+            self.require_feature(Feature::Custody)?;
+        }
+
         let (secret, stored) = generate_secret(SECRET_PREFIX)?;
         let command = Command::RotateClientSecret(RotateClientSecret {
             id,

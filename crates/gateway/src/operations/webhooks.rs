@@ -9,7 +9,9 @@ use evermint_core::command::{Command, CreateWebhook, DeleteWebhook, Kind, Update
 use evermint_core::id::{Name, WebhookId, Workspace};
 use evermint_core::secret::{Sealed, Secret};
 use evermint_core::state::State;
+use evermint_core::suggest;
 use evermint_core::webhook::{EventType, Webhook};
+use evermint_proto::reason::Reason;
 use evermint_seal::Context;
 use uuid::Uuid;
 
@@ -79,6 +81,27 @@ impl Operations {
         }
         let id = self.find_webhook(&workspace, &name).await?;
         let id = id.ok_or_else(|| error::not_found(Kind::Webhook, &name))?;
+
+        // Only two secrets sign, and a third would end the oldest, which the receiver may still use.
+        let state = self.state();
+        let former = state
+            .webhooks
+            .all
+            .get(&id)
+            .and_then(|w| w.former_key.as_ref());
+        if former.is_some_and(|(_, until)| self.replica.now() < *until)
+            && changes.grace_ms > Some(0)
+        {
+            let end = suggest!("webhook update {} --rotate-secret --grace 0s", &name);
+            let message = format!(
+                "the grace period of the last rotation is still running; wait for its end, or end \
+                 both secrets with {}",
+                end.in_workspace(&workspace)
+            );
+            return Err(error::new(Reason::FailedPrecondition, message));
+        }
+        drop(state);
+
         let new = changes.grace_ms.map(|_| self.new_webhook_key(id));
         let (secret, key) = new.transpose()?.unzip();
 

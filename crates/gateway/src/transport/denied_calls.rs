@@ -199,6 +199,7 @@ mod tests {
                 name: String::new(),
                 from: String::new(),
                 replica: ReplicaId(1),
+                login: Default::default(),
             };
             let calls = RefusedCalls {
                 method: "/m".to_owned(),

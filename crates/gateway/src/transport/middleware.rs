@@ -9,7 +9,9 @@ use axum::body::{Body, Bytes};
 use axum::extract::Request;
 use axum::http::{HeaderValue, header};
 use axum::response::Response;
+use evermint_core::person::ENDS_SOON;
 use evermint_core::time::millis;
+use evermint_proto::metadata::LOGIN_ENDS_IN;
 use evermint_proto::reason::Reason;
 use http_body_util::Limited;
 use tonic::transport::server::{TcpConnectInfo, TlsConnectInfo};
@@ -20,6 +22,7 @@ use crate::api::grpc::status;
 use crate::auth::authenticate::{Authenticator, Credentials};
 use crate::auth::caller::{self, Call, Caller};
 use crate::auth::identity::workload::{Purpose, Wanted};
+use crate::auth::person;
 use crate::auth::policy::{self, AllowedCallers, MethodPolicy, RoleScope};
 use crate::error::{self, Error};
 use crate::limits::bounds::Bounds;
@@ -87,6 +90,15 @@ impl Middleware {
             .is_some_and(|(method, caller)| freshness::applies(method, caller))
         {
             freshness::report(&self.authenticator.replica, response.headers_mut());
+        }
+        if let Some(person) = caller.as_ref().and_then(Caller::person)
+            && let left = person
+                .expires_at
+                .since(self.authenticator.replica.view.wall())
+            && left <= ENDS_SOON
+        {
+            let headers = response.headers_mut();
+            headers.insert(LOGIN_ENDS_IN, HeaderValue::from(millis(left)));
         }
         let code = status::code(response.headers());
         if code != Code::Ok {
@@ -218,6 +230,9 @@ impl Middleware {
     ) -> Result<Request, Error> {
         policy::check(method, &call.caller)?;
         self.rates.count(&call.caller)?;
+        if method.is_sensitive() {
+            person::confirm(&self.authenticator.replica, &call.caller).await?;
+        }
         if let Some(export) = &self.audit_export
             && method.is_sensitive()
             && !matches!(call.caller, Caller::Sandbox(_))

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
 
 use evermint_core::secret::Secret;
-use evermint_gateway::CallerRole::{self, Admin, Editor, Known, Maintainer, Reader};
+use evermint_gateway::CallerRole::{self, Admin, Editor, Known, Maintainer, Reader, Runner};
 use evermint_gateway::{
     AdminToken, AllowedCallers, Bounds, Config, METHODS, MethodPolicy, Oidc, REASON, RoleScope, Web,
 };
@@ -24,9 +24,11 @@ struct Operator {
     everywhere: bool,
 }
 
-const OPERATORS: [Operator; 8] = [
+const OPERATORS: [Operator; 10] = [
     operator("nothing", Known, true),
     operator("reader-a", Reader, false),
+    operator("runner-a", Runner, false),
+    operator("runner-all", Runner, true),
     operator("maintainer-a", Maintainer, false),
     operator("editor-a", Editor, false),
     operator("reader-all", Reader, true),
@@ -114,6 +116,9 @@ fn message(method: &MethodPolicy, about: About) -> Option<Vec<u8>> {
     if method.path == "/evermint.v1.People/AddPerson" {
         text(number("roles").unwrap(), "reader@*");
     }
+    if method.path == "/evermint.v1.People/ResumeAccess" {
+        text(number("objects").unwrap(), "person/nobody");
+    }
     if method.path == "/evermint.v1.Webhooks/CreateWebhook" {
         text(number("url").unwrap(), "x");
     }
@@ -141,6 +146,9 @@ fn message(method: &MethodPolicy, about: About) -> Option<Vec<u8>> {
         (_, About::Own) => text(number("workspace").unwrap(), "team-a"),
         (_, About::Other) => text(number("workspace").unwrap(), "team-b"),
     }
+    if let Some(keep_old_ms) = number("keep_old_ms") {
+        prost::encoding::uint64::encode(keep_old_ms, &0, &mut message);
+    }
     if let Some(replica) = number("replica") {
         prost::encoding::uint64::encode(replica, &9, &mut message);
     }
@@ -165,7 +173,17 @@ fn may(operator: &Operator, method: &MethodPolicy, about: About) -> bool {
         _ => operator.everywhere || about == About::Own,
     };
     let held = if there { operator.role } else { Known };
-    held >= needed
+
+    // The request to create a sandbox names a user, which needs an editor.
+    let needed = if method.path.ends_with("/CreateSandbox") {
+        Editor
+    } else {
+        needed
+    };
+    match needed {
+        Runner => [Runner, Editor, Admin].contains(&held),
+        _ => held >= needed,
+    }
 }
 
 pub(crate) async fn guarded() -> (Harness, Signer) {
@@ -176,6 +194,8 @@ pub(crate) async fn guarded_at_level(level: u32) -> (Harness, Signer) {
     let signer = Signer::new("k");
     let roles = [
         "reader-a=reader@team-a",
+        "runner-a=runner@team-a",
+        "runner-all=runner@*",
         "maintainer-a=maintainer@team-a",
         "editor-a=editor@team-a",
         "editor-b=editor@team-b",
@@ -223,6 +243,7 @@ async fn let_in(
             let reason = status.metadata().get(REASON).and_then(|r| r.to_str().ok());
             // Errors of the method itself do not count.
             let barred = match reason {
+                Some("role-missing") if status.message().ends_with("they have created") => false,
                 Some("unauthenticated" | "role-missing" | "scope-missing") => true,
                 Some("permission-denied") => WRONG_CALLER.contains(&status.message()),
                 _ => false,

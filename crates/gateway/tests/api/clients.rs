@@ -276,7 +276,7 @@ async fn a_replaced_deleted_or_expired_client_is_refused_at_once() {
     let rotate = async |keep_old_ms| {
         let request = v1::RotateClientSecretRequest {
             name: "ci".to_owned(),
-            keep_old_ms,
+            keep_old_ms: Some(keep_old_ms),
             ..Default::default()
         };
         let rotated = harness.clients().rotate_client_secret(request).await;
@@ -297,8 +297,27 @@ async fn a_replaced_deleted_or_expired_client_is_refused_at_once() {
     assert!(works(&old).await && works(&second).await);
     harness.cluster.push_clock(Duration::from_secs(10));
     assert!(!works(&old).await && works(&second).await);
+
+    // The response to a rotation is lost, so it is repeated. The secret in use keeps its time.
+    let lost = rotate(10_000).await;
+    let repeated = rotate(3_600_000).await;
+    assert!(works(&second).await && works(&lost).await && works(&repeated).await);
+
+    let unclear = v1::RotateClientSecretRequest {
+        name: "ci".to_owned(),
+        ..Default::default()
+    };
+    let refused = harness.clients().rotate_client_secret(unclear).await;
+    assert!(
+        refused
+            .unwrap_err()
+            .message()
+            .contains("keep_old_ms is missing")
+    );
+
     let third = rotate(0).await;
-    assert!(!works(&second).await && works(&third).await);
+    assert!(!works(&second).await && !works(&lost).await && !works(&repeated).await);
+    assert!(works(&third).await);
     harness.cluster.push_clock(Duration::from_secs(50));
     assert!(!works(&third).await, "it has expired");
 

@@ -97,7 +97,7 @@ async fn a_long_poll_ends_with_the_old_secret_of_its_client() {
         let old = create(&harness, request("ci")).await;
         let rotate = v1::RotateClientSecretRequest {
             name: "ci".to_owned(),
-            keep_old_ms: 600_000,
+            keep_old_ms: Some(600_000),
             ..Default::default()
         };
         harness

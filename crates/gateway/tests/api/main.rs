@@ -12,6 +12,7 @@ mod client_reads;
 mod clients;
 mod cluster;
 mod connectors;
+mod custody;
 mod diagnosis;
 mod effects;
 mod harness;

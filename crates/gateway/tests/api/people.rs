@@ -1,15 +1,16 @@
-//! People: their tokens, the end of their access, and what they leave behind.
+//! People: their tokens, the end of their access, and who may call meanwhile.
 
 use std::time::Duration;
 
-use evermint_core::command::{Command, RegisterReplica, RemovePerson};
-use evermint_core::id::InstallationId;
+use evermint_core::audit::{AuditDigest, Origin};
+use evermint_core::command::{Command, Refusal, RegisterReplica, RemovePerson, UpdatePerson};
+use evermint_core::id::{InstallationId, ReplicaId};
+use evermint_core::port::Proposer as _;
 use evermint_core::secret::Secret;
 use evermint_core::version::LEVEL_11;
 use evermint_gateway::{AdminToken, Config, REASON, ReadLimits};
 use evermint_proto::v1;
 use evermint_proto::v1::people_client::PeopleClient;
-use evermint_proto::v1::sandbox_tokens_client::SandboxTokensClient;
 use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};
 use tonic::transport::Channel;
@@ -61,7 +62,14 @@ async fn update(
 
 async fn remove(harness: &Harness, name: &str) -> Result<v1::RemovePersonResponse, Status> {
     let name = name.to_owned();
-    let request = by(ADMIN, v1::RemovePersonRequest { name });
+    let request = by(
+        ADMIN,
+        v1::RemovePersonRequest {
+            name,
+            keep: Vec::new(),
+            suspend: false,
+        },
+    );
     Ok(people(harness).remove_person(request).await?.into_inner())
 }
 
@@ -343,111 +351,75 @@ async fn a_removal_names_silent_replicas_and_can_be_repeated_but_not_misspelled(
 }
 
 #[tokio::test]
-async fn a_removal_lists_what_keeps_working_and_deletes_none_of_it() {
-    let (harness, _) = guarded().await;
-    let token = add(&harness, "al", "admin").await;
-    let namesake = add(&harness, "alice", "admin").await;
+async fn a_replica_that_is_cut_off_gives_people_no_secret() {
+    let harness = start_patient(DAY).await;
+    let token = add(&harness, "alice", "editor@default").await;
+    let own = sandbox_token(&harness, &token, "box").await;
+    harness.cluster.cut_off();
 
-    people(&harness)
-        .add_person(by(&token, new_person("friend", "admin")))
-        .await
-        .unwrap();
-    add(&harness, "bob", "admin").await;
-    update(&harness, (&token, "bob"), |change| {
-        change.rotate_token = true
-    })
-    .await;
-    let client = v1::CreateClientRequest {
-        name: "agent".to_owned(),
-        agent: true,
-        ..Default::default()
-    };
-    harness
-        .clients()
-        .create_client(by(&token, client))
-        .await
-        .unwrap();
-    let running = sandbox_token(&harness, &token, "box").await;
-    sandbox_token(&harness, &namesake, "unrelated").await;
-    sandbox_token(&harness, ADMIN, "shared").await;
-    let issue = v1::IssueSandboxTokenRequest {
-        sandbox: "shared".to_owned(),
-        ..Default::default()
-    };
-    let mut tokens = SandboxTokensClient::new(harness.channel.clone());
-    tokens.issue_sandbox_token(by(&token, issue)).await.unwrap();
-
-    // Somebody else uses the name of a deleted sandbox again.
-    sandbox_token(&harness, &token, "reused").await;
-    let delete = v1::DeleteSandboxRequest {
-        name: "reused".to_owned(),
-        ..Default::default()
-    };
-    harness
-        .sandboxes()
-        .delete_sandbox(by(ADMIN, delete))
-        .await
-        .unwrap();
-    sandbox_token(&harness, ADMIN, "reused").await;
-
-    let before = harness.cluster.committed();
-    let removal = remove(&harness, "al").await.unwrap();
-    let listed = removal.leftovers.iter();
+    let refused = watch(&harness, &token).await.unwrap_err();
+    assert_eq!(reason(&refused), "no-leader");
+    let read = http(&harness, Method::GET, "/v1/token/crm").bearer_auth(&token);
     assert_eq!(
-        Vec::from_iter(listed.map(|left| (&*left.kind, &*left.name, left.created))),
-        [
-            ("person", "bob", false),
-            ("person", "friend", true),
-            ("client", "agent", true),
-            ("sandbox", "box", true),
-            ("sandbox", "shared", false),
-        ]
+        read.send().await.unwrap().status(),
+        StatusCode::SERVICE_UNAVAILABLE
     );
-    assert_eq!(removal.since_ms, None);
-
-    let after = harness.cluster.committed();
-    assert_eq!(
-        (&after.sandboxes, &after.clients),
-        (&before.sandboxes, &before.clients)
-    );
-    assert_eq!(after.people.len(), before.people.len() - 1);
-    watch(&harness, &running).await.unwrap();
-
-    // The list gets shorter as the admin works through it.
-    let revoke = v1::RevokeSandboxTokensRequest {
-        sandbox: "shared".to_owned(),
-        ..Default::default()
-    };
-    let revoked = tokens.revoke_sandbox_tokens(by(ADMIN, revoke)).await;
-    revoked.unwrap();
-    let repeated = remove(&harness, "al").await.unwrap();
-    assert_eq!(repeated.leftovers, removal.leftovers[..4]);
+    watch(&harness, &own).await.unwrap();
 }
 
 #[tokio::test]
-async fn a_removal_says_from_when_on_the_audit_trail_is_complete() {
+async fn a_lagging_replica_does_not_accept_an_admins_replaced_token() {
+    let harness = start_patient(DAY).await;
+    let leaked = add(&harness, "al", "admin").await;
+
+    harness.cluster.hold();
+    let replace = Command::UpdatePerson(UpdatePerson {
+        name: "al".parse().unwrap(),
+        roles: None,
+        token: Some(AuditDigest([1; 32])),
+        expires_at: None,
+        resume: false,
+    });
+    harness.cluster.apply(replace).outcome.unwrap();
+
+    let mut client = people(&harness);
+    let theft = client.add_person(by(&leaked, new_person("thief", "admin")));
+    let (theft, ()) = tokio::join!(theft, async {
+        harness.cluster.until_calls_wait(1).await;
+        harness.cluster.release();
+    });
+    assert_eq!(theft.unwrap_err().code(), Code::Unauthenticated);
+    assert_eq!(harness.cluster.committed().people.len(), 1);
+}
+
+#[tokio::test]
+async fn a_command_that_was_authorized_before_a_new_token_gives_no_access() {
     let (harness, _) = guarded().await;
-    let token = add(&harness, "alice", "admin").await;
-    sandbox_token(&harness, &token, "box").await;
-    people(&harness)
-        .add_person(by(&token, new_person("friend", "admin")))
-        .await
-        .unwrap();
-
-    let max_age_ms = harness.cluster.committed().settings().audit_max_age_ms;
-    harness
+    add(&harness, "al", "admin").await;
+    let before = harness
         .cluster
-        .push_clock(Duration::from_millis(max_age_ms) + DAY);
-    let removal = remove(&harness, "alice").await.unwrap();
+        .committed()
+        .people
+        .values()
+        .next()
+        .unwrap()
+        .changed_at;
+    update(&harness, (ADMIN, "al"), |change| change.rotate_token = true).await;
 
-    // People record who added them.
-    assert_eq!(
-        Vec::from_iter(removal.leftovers.iter().map(|left| &left.name)),
-        ["friend"]
-    );
-    let state = harness.cluster.committed();
-    assert_eq!(
-        removal.since_ms,
-        state.audit.values().next().map(|record| record.at.0)
-    );
+    let origin = Origin {
+        who: "person:al".to_owned(),
+        from: String::new(),
+        replica: ReplicaId(1),
+        name: String::new(),
+        login: before,
+    };
+    let takeover = Command::UpdatePerson(UpdatePerson {
+        name: "al".parse().unwrap(),
+        roles: None,
+        token: Some(AuditDigest([1; 32])),
+        expires_at: None,
+        resume: false,
+    });
+    let answer = harness.cluster.propose_for(Some(origin), takeover).await;
+    assert_eq!(answer.unwrap().outcome, Err(Refusal::NoLongerAdmin));
 }

@@ -896,7 +896,9 @@ fn a_request_is_closed_once_its_retry_has_replaced_the_refresh_token() {
     bench.world.grant(7);
     assert!(!bench.step(Event::Changed).contains(&"abort"));
 
-    bench.world.done(minted("retry").commit(token(), TicketId(7)));
+    bench
+        .world
+        .done(minted("retry").commit(token(), TicketId(7)));
     assert_eq!(bench.step(Event::Changed), ["abort"]);
 }
 

@@ -14,5 +14,6 @@ pub(crate) mod readiness;
 pub(crate) mod refused;
 pub(crate) mod refused_audit;
 pub(crate) mod rejoin;
+pub(crate) mod succession;
 pub(crate) mod survey;
 pub(crate) mod upgrade;

@@ -63,6 +63,7 @@ impl RefusedJoins {
             name: String::new(),
             from: from.map(|ip| ip.to_string()).unwrap_or_default(),
             replica: me,
+            login: Default::default(),
         };
         let refused = RefusedCalls {
             method: METHOD.to_owned(),

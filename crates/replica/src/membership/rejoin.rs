@@ -20,6 +20,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::error::{Error, replica_list};
 use crate::local::Local;
+use crate::membership::succession::{RECENT_CONTACT, Succession};
 use crate::membership::survey::{Findings, Survey};
 use crate::membership::{callers, fork, members};
 use crate::raft::instance::membership;
@@ -40,10 +41,11 @@ const PEER_WAIT: Duration = Duration::from_secs(3);
 /// Compares the disk with the peers before this process responds as the replica, votes or leads.
 ///
 /// # Errors
-/// [`Error::Cloned`] if another process runs as this replica, and [`Error::Forked`] if its history
-/// has lost.
+/// [`Error::Cloned`] if another process runs as this replica, [`Error::Forked`] if its history has
+/// lost, and [`Error::Superseded`] if another cluster has taken the place of its own.
 pub(crate) async fn before_start(
     survey: &Survey<'_>,
+    succession: &Succession,
     state: &State,
     voters: &BTreeSet<ReplicaId>,
     configured: &[String],
@@ -55,6 +57,7 @@ pub(crate) async fn before_start(
         .look_up(state, configured, evermint_net::dns::TIMEOUT)
         .await;
     let findings = survey.run(state, configured).await;
+    succession.check(&findings.standings)?;
 
     // Call this replica's own known addresses. If another process responds as this replica, one of
     // the two is a copy.
@@ -84,9 +87,15 @@ pub(crate) async fn before_start(
 
 /// Keeps comparing this replica with its peers, and stops it if it must not continue. `address` is
 /// its own peer address.
-pub(crate) async fn run(local: Arc<Local>, address: String, configured: Vec<String>) {
+pub(crate) async fn run(
+    local: Arc<Local>,
+    succession: Arc<Succession>,
+    address: String,
+    configured: Vec<String>,
+) {
     let error = tokio::select! {
-        error = watch_histories(&local, &configured) => error,
+        error = watch_histories(&local, &succession, &configured) => error,
+        error = watch_majority(&local, &succession) => error,
         error = watch_own_disk(&local, &address) => error,
     };
     local.stop(&error);
@@ -104,8 +113,18 @@ pub(crate) async fn shares_history(local: &Local, leader: ReplicaId) -> bool {
     peer.is_some_and(|peer| !peer.conflicts)
 }
 
+/// Records when the cluster has a majority. Never returns.
+async fn watch_majority(local: &Local, succession: &Succession) -> Error {
+    loop {
+        if local.staleness().is_some_and(|age| age <= RECENT_CONTACT) {
+            succession.note_majority(Duration::ZERO);
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
 /// Surveys the peers repeatedly. Returns only if this replica has to stop.
-async fn watch_histories(local: &Local, configured: &[String]) -> Error {
+async fn watch_histories(local: &Local, succession: &Succession, configured: &[String]) -> Error {
     let started = Instant::now();
     let mut findings = Findings::default();
     loop {
@@ -119,6 +138,9 @@ async fn watch_histories(local: &Local, configured: &[String]) -> Error {
         let survey = Survey::from_local(local);
         survey.look_up(&state, &[], Duration::ZERO).await;
         findings = survey.run(&state, &addresses).await;
+        if let Err(error) = succession.check(&findings.standings) {
+            return error;
+        }
 
         let voters = members::voters(&membership(&local.raft));
         if let Err(error) = fork::check(&state, &voters, local.trust.log.committed(), &findings) {
@@ -168,12 +190,11 @@ async fn wait_for_next_survey(local: &Local, last: &Findings) {
             return;
         }
 
-        let leads_unchecked = last.is_incomplete
-            && is_only_voter(local.me.replica, &members::voters(&membership(&local.raft)));
         let is_out_of_contact = local
             .staleness()
             .is_none_or(|staleness| staleness > URGENT_SURVEY_INTERVAL);
-        let is_urgent = leads_unchecked
+        // A silent peer may come back with newer data, or as part of a recovered cluster.
+        let is_urgent = last.is_incomplete
             || is_out_of_contact
             || !fork::opponents(last).is_empty()
             || !callers::strangers(local).is_empty();

@@ -17,6 +17,7 @@ use evermint_core::state::State;
 use evermint_failpoint::{Defect, has_defect};
 use evermint_proto::replica::v1 as wire;
 use futures::future::{join, join_all};
+use prost::Message as _;
 use tokio::time::timeout;
 use tonic::Code;
 
@@ -56,6 +57,8 @@ pub(crate) struct Findings {
     pub(crate) strangers: BTreeSet<ReplicaId>,
     /// Whether a member or a configured address did not respond.
     pub(crate) is_incomplete: bool,
+    /// The standing of the cluster at each address that has proved one.
+    pub(crate) standings: Vec<(String, wire::Standing)>,
 }
 
 /// What one peer has committed. A peer of an earlier release reports neither `history` nor
@@ -127,7 +130,24 @@ impl<'a> Survey<'a> {
         histories.extend(self.ask_all(state, &others).await);
 
         let is_silent = |id: &ReplicaId| !histories.contains_key(id);
+
+        // A replica of another cluster may have taken the address of a member.
+        let unlisted = members
+            .iter()
+            .filter(|(id, address)| is_silent(id) && !configured.contains(address));
+        let unlisted = Vec::from_iter(unlisted.map(|(_, address)| address));
+        let further = join_all(unlisted.iter().map(|address| self.hello(address))).await;
+        let responses = configured
+            .iter()
+            .chain(unlisted)
+            .zip(hellos.iter().chain(&further));
+        let standings = responses.filter_map(|(address, hello)| {
+            let standing = &hello.as_ref().filter(|h| !h.standing.is_empty())?.standing;
+            Some((address.clone(), wire::Standing::decode(&standing[..]).ok()?))
+        });
+
         Findings {
+            standings: standings.collect(),
             strangers: others
                 .into_keys()
                 .filter(is_stranger)

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use evermint_core::id::ReplicaId;
 use evermint_net::dns;
+use evermint_proto::replica::v1::HelloResponse;
 use evermint_proto::replica::v1::admission_client::AdmissionClient;
 use evermint_proto::replica::v1::replica_client::ReplicaClient;
-use evermint_proto::replica::v1::{HelloRequest, HelloResponse};
 use evermint_seal::Keyring;
 use evermint_tls::{ClientConfigs, ConnectFailure, Connector};
 use rustls::pki_types::ServerName;
@@ -17,7 +17,7 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::mutex::lock;
-use crate::network::security::{CertificateNames, InvalidHost, ProofSigner, Security};
+use crate::network::security::{self, CertificateNames, InvalidHost, ProofSigner, Security};
 use crate::network::transport;
 use crate::storage::identity::Member;
 
@@ -159,15 +159,19 @@ impl PeerClients {
         Ok(client)
     }
 
-    /// Asks which replica is at `address`.
+    /// Asks which replica is at `address`. Only the `standing` of the response is authenticated.
     pub(crate) async fn hello(&self, address: &str) -> Result<HelloResponse, PeerError> {
         let mut client = self.joining_client(address)?;
-        let asked = tokio::time::timeout(HELLO_TIMEOUT, client.hello(HelloRequest {}));
+        let request = security::ask_standing(&self.keyring);
+        let asked = tokio::time::timeout(HELLO_TIMEOUT, client.hello(request.clone()));
         let answer = asked.await.map_err(|_| {
             let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
             dns::unanswered(host).map_or(PeerError::Timeout, PeerError::Lookup)
         })?;
-        Ok(answer.map_err(PeerError::call)?.into_inner())
+
+        let mut response = answer.map_err(PeerError::call)?.into_inner();
+        security::verify_standing(&self.keyring, &request, &mut response);
+        Ok(response)
     }
 
     /// Returns a client without a membership, for any replica at `address`.

@@ -27,6 +27,7 @@ use uuid::Uuid;
 use crate::config::Config;
 use crate::local::Local;
 use crate::membership::join_limiter::{self, JoinLimiter};
+use crate::membership::succession::Succession;
 use crate::network::peers::MESSAGE_BYTES_MAX;
 use crate::network::security::{ProofVerifier, Security};
 use crate::network::transport::Listener;
@@ -51,6 +52,8 @@ pub(crate) struct ServerState {
     /// Its membership. Set before the replica runs: a restarting one must not look like one without
     /// a cluster.
     pub(crate) member: OnceLock<Member>,
+    /// Set before the first survey, so that replicas which start together see each other.
+    pub(crate) succession: OnceLock<Arc<Succession>>,
     /// Key-encryption keys, to verify that a call is from a replica of this cluster.
     keyring: Arc<Keyring>,
     /// A random value that a new replica has to include in its proof, so that a join request cannot
@@ -84,6 +87,7 @@ impl ServerState {
             keyring: Arc::clone(&config.keyring),
             challenge: *Uuid::new_v4().as_bytes(),
             security,
+            succession: OnceLock::new(),
             local: OnceLock::new(),
             installing: Semaphore::new(1),
             this: this.clone(),

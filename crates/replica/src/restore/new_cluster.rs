@@ -9,7 +9,7 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
-use evermint_core::apply::{Restart, Restarted, restart};
+use evermint_core::apply::{Restart, Restarted, restart, suspend_access};
 use evermint_core::id::{InstallationId, ReplicaId};
 use evermint_core::port::Clock as _;
 use evermint_core::state::State;
@@ -189,7 +189,7 @@ async fn begin(
     state: State,
     survivor: Option<ReplicaId>,
 ) -> Result<Restarted, Error> {
-    begin_with(config, state, survivor, |_, _| {}).await
+    begin_with(config, state, survivor, suspend_access).await
 }
 
 /// Turns `state` into that of a new cluster, and writes its data directory. `adjust` can change the

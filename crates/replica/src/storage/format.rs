@@ -25,6 +25,8 @@ pub(crate) const MEMBER: &str = "member";
 pub(crate) const ERASED: &str = "erased";
 /// Exists while the log may lack something that the replica has acknowledged.
 pub(crate) const LOST_DATA: &str = "lost-data";
+/// Exists if the replica has stopped for another cluster, and says why.
+pub(crate) const STOPPED: &str = "stopped";
 /// The directory of sled.
 pub(crate) const STORE: &str = "raft";
 

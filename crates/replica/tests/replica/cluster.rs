@@ -144,7 +144,7 @@ async fn hello(node: &Node) -> (Channel, wire::HelloResponse) {
     let address = format!("http://{}", node.peer_address());
     let channel = Endpoint::from_shared(address).unwrap().connect_lazy();
     let mut client = AdmissionClient::new(channel.clone());
-    let hello = client.hello(wire::HelloRequest {}).await.unwrap();
+    let hello = client.hello(wire::HelloRequest::default()).await.unwrap();
     (channel, hello.into_inner())
 }
 

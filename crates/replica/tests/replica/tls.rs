@@ -109,7 +109,7 @@ async fn replicas_with_certificates_of_one_authority_form_a_cluster_and_others_a
     }
     let plain = format!("http://{}", first.peer_address());
     let refused = match AdmissionClient::connect(plain).await {
-        Ok(mut client) => client.hello(HelloRequest {}).await.is_err(),
+        Ok(mut client) => client.hello(HelloRequest::default()).await.is_err(),
         Err(_) => true,
     };
     assert!(refused, "clear text got in");
@@ -192,7 +192,11 @@ async fn a_certificate_for_something_else_is_no_replicas() {
     .await;
     let wiki = connect(&site, &node, "wiki.internal");
     let mut joiner = AdmissionClient::new(wiki.clone());
-    let hello = joiner.hello(HelloRequest {}).await.unwrap().into_inner();
+    let hello = joiner
+        .hello(HelloRequest::default())
+        .await
+        .unwrap()
+        .into_inner();
 
     // The client tries to add its own signing key for sandbox tokens, as a replica with any id,
     // without the key-encryption key or with another one.

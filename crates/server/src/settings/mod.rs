@@ -213,7 +213,7 @@ settings! {
     #[arg(long, value_name = "FILE", help_heading = "API")]
     maybe api_client_ca: PathBuf = None;
     /// Roles for names in client certificates: NAME=admin, or NAME=ROLE@WORKSPACE with editor,
-    /// maintainer or reader, and * for all workspaces. Names have a kind, such as cn:alice, ou:ops,
+    /// maintainer, runner or reader, and * for all workspaces. Names have a kind, such as cn:alice, ou:ops,
     /// dns:ci.example.com or uri:spiffe://example.org/ci/*.
     #[arg(long, value_delimiter = ',', value_name = "RULE,…", help_heading = "API")]
     value api_client_roles: Vec<RoleRule> = Vec::new();
@@ -256,7 +256,7 @@ settings! {
     #[arg(long, value_name = "CLAIM", help_heading = "OpenID provider")]
     value oidc_roles_claim: String = "roles".to_owned();
     /// Maps values of that claim to roles: VALUE=admin, or VALUE=ROLE@WORKSPACE with editor,
-    /// maintainer or reader, and * for all workspaces. A trailing * in a value matches any suffix.
+    /// maintainer, runner or reader, and * for all workspaces. A trailing * in a value matches any suffix.
     #[arg(long, value_delimiter = ',', value_name = "RULE,…", help_heading = "OpenID provider")]
     value oidc_roles: Vec<RoleRule> = Vec::new();
     /// Claim with the scopes of a token. If it is not set, scopes are not checked.

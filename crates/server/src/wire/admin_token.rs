@@ -1,15 +1,17 @@
 //! The admin token: read from its file, and again whenever the file changes.
 
+use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Result, anyhow};
 use evermint_core::secret::Secret;
 use evermint_gateway::AdminToken;
 use evermint_process::exit::{advised, usage};
 use evermint_runtime::external_file;
 use evermint_runtime::incidents::Incident;
+use tokio::time::Instant;
 
 /// The shortest admin token, in characters.
 const TOKEN_MIN: usize = 16;
@@ -17,11 +19,33 @@ const TOKEN_MIN: usize = 16;
 /// Interval between checks of the file.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
+/// How long the file may be missing, as while a volume is mounted again.
+const MISSING_MAX: Duration = Duration::from_secs(60);
+
+/// Changes when a file is replaced, is written, or gets another owner or mode.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct FileVersion {
+    inode: u64,
+    changed_at: (i64, i64),
+}
+
+impl FileVersion {
+    fn read(path: &Path) -> std::io::Result<Self> {
+        let file = std::fs::metadata(path)?;
+        Ok(Self {
+            inode: file.ino(),
+            changed_at: (file.ctime(), file.ctime_nsec()),
+        })
+    }
+}
+
 #[derive(Clone)]
 pub(super) struct AdminTokenFile {
     path: PathBuf,
     /// The token's text, to notice when it changes.
     text: Secret,
+    /// The file that the token is from.
+    version: Option<FileVersion>,
     token: AdminToken,
 }
 
@@ -31,6 +55,7 @@ impl AdminTokenFile {
     /// # Errors
     /// If there is no token in it, or if others can write to it.
     pub(super) fn open(path: &Path) -> Result<Self> {
+        let version = FileVersion::read(path).ok();
         let text = read(path)?;
 
         // Warn only if everybody can read the file. Kubernetes makes mounted secrets readable by
@@ -42,6 +67,7 @@ impl AdminTokenFile {
             path: path.to_owned(),
             token: AdminToken::new(&text),
             text,
+            version,
         })
     }
 
@@ -50,20 +76,45 @@ impl AdminTokenFile {
         self.token.clone()
     }
 
-    /// Reads a changed token from the file. The old one stays valid while the file
-    /// has no valid one.
+    /// Reads a changed token from the file.
+    ///
+    /// A file is replaced because its token has leaked, so the old token ends even if the new file
+    /// is unusable. It stays valid while the same file fails or hangs, or is briefly missing.
     pub(super) async fn follow(mut self) {
         let mut problem = String::new();
+        let mut seen_at = Instant::now();
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
             let path = self.path.clone();
-            let reading = external_file::access(&self.path, move || read(&path)).await;
-            match reading
-                .with_context(|| format!("cannot read {}", self.path.display()))
-                .flatten()
-            {
+            let look = move || (FileVersion::read(&path), read(&path));
+            let (version, text) = match external_file::access(&self.path, look).await {
+                Ok(found) => found,
+                Err(error) => {
+                    let text = Err(anyhow!("cannot read {}: {error}", self.path.display()));
+                    (Err(error), text)
+                }
+            };
+
+            let is_replaced = match &version {
+                Err(error)
+                    if matches!(
+                        error.kind(),
+                        ErrorKind::NotFound | ErrorKind::PermissionDenied
+                    ) =>
+                {
+                    seen_at.elapsed() > MISSING_MAX
+                }
+                Err(_) => false,
+                Ok(version) => {
+                    seen_at = Instant::now();
+                    Some(*version) != self.version
+                }
+            };
+
+            match text {
                 Ok(text) => {
                     problem.clear();
+                    self.version = version.ok();
                     self.token.replace(&text);
                     if text.expose() != self.text.expose() {
                         self.text = text;
@@ -71,10 +122,14 @@ impl AdminTokenFile {
                     }
                 }
                 Err(error) => {
-                    let error = format!("{error:#}");
+                    let mut error = format!("{error:#}");
+                    if is_replaced {
+                        self.token.end();
+                        error += "; no admin token works until the file is corrected";
+                    }
                     Incident::File.record(&error);
                     if error != problem {
-                        tracing::warn!(error, "keeping the old admin token");
+                        tracing::warn!(error, "cannot load the admin token");
                     }
                     problem = error;
                 }

@@ -36,6 +36,7 @@ pub(crate) fn explain(error: evermint_replica::Error, settings: &Settings) -> an
         | Error::Differs
         | Error::Cloned(_)
         | Error::Forked { .. }
+        | Error::Superseded { .. }
         | Error::SetBack
         | Error::Damaged(_)
         | Error::Io { .. }

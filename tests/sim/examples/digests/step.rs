@@ -47,6 +47,13 @@ fn restore(state: &mut State, at: UnixMs) {
         survivor: if at.0.is_multiple_of(2) { first } else { None },
     };
     restart(state, &new_cluster, state.date(at));
+
+    // Release 0.1.11 does this in `restart`. Later ones suspend everything in a step of its own.
+    for (name, person) in state.people.clone() {
+        let mut person = person.as_ref().clone();
+        person.is_suspended = true;
+        state.people.insert(name, person.into());
+    }
 }
 
 /// FNV-1a. Unlike the hashers of the standard library, it is the same with every compiler.

@@ -144,6 +144,7 @@ impl Gateways {
     /// Creates the clients, without connecting.
     pub fn new(args: &ClientArgs) -> Result<Self> {
         let bearer = Bearer::read(args.admin_token_file.as_deref())?;
+        personal::reserve_port(&args.gateway, args.admin_token_file.as_deref());
 
         let mut endpoints = Vec::new();
         for url in &args.gateway {
@@ -432,7 +433,10 @@ impl Gateways {
                 min_position: self.written.load(Ordering::Relaxed),
             };
             match call(InterceptedService::new(channel, call_metadata)).await {
-                Ok(response) => return Ok(Ok(response.into_inner())),
+                Ok(response) => {
+                    warn_of_ending_login(response.metadata());
+                    return Ok(Ok(response.into_inner()));
+                }
                 Err(status) if may_retry_elsewhere(&status, retry) => {
                     failures.push((index, status))
                 }
@@ -503,6 +507,20 @@ impl Gateways {
             return stopped;
         }
         no_gateway_error(&failures, &self.login)
+    }
+}
+
+/// Tells a person, once per command, that their token expires soon.
+fn warn_of_ending_login(response: &tonic::metadata::MetadataMap) {
+    static WARNED: std::sync::Once = std::sync::Once::new();
+    let left_ms = response.get(metadata::LOGIN_ENDS_IN);
+    if let Some(left_ms) = left_ms.and_then(|ms| ms.to_str().ok()?.parse().ok()) {
+        WARNED.call_once(|| {
+            evermint_process::stdio::note(&format!(
+                "warning: your personal token expires in {}; ask an admin to extend it",
+                evermint_report::page::span(left_ms)
+            ));
+        });
     }
 }
 

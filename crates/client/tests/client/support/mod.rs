@@ -452,6 +452,7 @@ impl SandboxTokens for Service {
             token,
             expires_at_ms: now + 3_600_000,
             server_time_ms: now,
+            renewable_until_ms: 0,
         }))
     }
 

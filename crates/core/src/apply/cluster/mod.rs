@@ -117,7 +117,11 @@ impl Tx<'_> {
         let is_higher = level > self.state.meta.feature_level;
         if is_higher {
             let had_retries = self.state.has(Feature::RetriedRefusals);
+            let had_custody = self.state.has(Feature::Custody);
             self.state.meta.feature_level = level;
+            if !had_custody && self.state.has(Feature::Custody) {
+                self.record_earlier_holders();
+            }
 
             // Earlier releases stopped a credential after a refusal. Those credentials get their
             // retries now.

@@ -12,6 +12,7 @@ use imbl::OrdMap;
 
 use crate::apply::Tx;
 use crate::apply::mint::settle;
+use crate::command::RaiseFeatureLevel;
 use crate::connector::Usage;
 use crate::credential::{Credential, Doubt, Phase, ResponseStatus, TicketEnd};
 use crate::id::{CredentialId, InstallationId, Position, ReplicaId};
@@ -20,6 +21,7 @@ use crate::provider::Sandbox;
 use crate::schedule::Obstacle;
 use crate::state::{Replica, State};
 use crate::time::{CalendarMs, Stamp};
+use crate::version::Feature;
 
 /// The lowest position of a restarted cluster. A cluster that started empty never reaches it.
 const RESTARTED_FROM: u64 = 1 << 40;
@@ -61,7 +63,9 @@ pub struct Restarted {
     pub issuer: Option<String>,
     /// The number of credentials that mint with the cluster's identity.
     pub keyless: usize,
-    /// The number of people whose tokens are refused until an admin resumes them.
+    /// The number of people, clients, sandboxes and webhooks that wait for an admin to resume them.
+    pub suspended: usize,
+    /// The number of people among them.
     pub suspended_people: usize,
 }
 
@@ -97,9 +101,6 @@ pub fn restart(state: &mut State, restart: &Restart, now: CalendarMs) -> Restart
     tx.state.join_tokens = OrdMap::new();
     tx.state.logins = OrdMap::new();
 
-    // It may also have removed any person.
-    let suspended_people = tx.suspend_people();
-
     // The order to resume connections was about an earlier restore. The old cluster may have spent
     // their refresh tokens since.
     for reschedule in tx.state.meta.reschedules.values_mut() {
@@ -126,8 +127,26 @@ pub fn restart(state: &mut State, restart: &Restart, now: CalendarMs) -> Restart
         stopped,
         issuer: state.issuer.as_ref().map(|issuer| issuer.url.clone()),
         keyless: state.using(Identity::Cluster).count(),
-        suspended_people,
+        suspended: 0,
+        suspended_people: 0,
     }
+}
+
+/// Suspends every person, client, sandbox and webhook after a [`restart`], because the old cluster
+/// may have ended their access after the state was saved.
+///
+/// The only replica is of this version, so the cluster can have the level that stores suspensions.
+pub fn suspend_access(state: &mut State, restarted: &mut Restarted) {
+    let stamp = Stamp {
+        position: state.meta.position,
+        at: state.meta.clock,
+    };
+    let mut tx = Tx::new(state, stamp, None);
+    let level = Feature::Custody.level();
+    let _ = tx.raise_feature_level(&RaiseFeatureLevel { level });
+
+    restarted.suspended = tx.suspend_all();
+    restarted.suspended_people = state.people.len();
 }
 
 /// The position at which a cluster continues a state that was saved at position `saved`.

@@ -129,6 +129,7 @@ pub(crate) async fn examine(
         }
         personal::check_version(client, &mut findings).await;
         credentials::check(workspaces, &proxies, &overrides, client, &mut findings).await;
+        evermint_cli::person::access::check(client, &mut findings).await;
     }
     findings
 }

@@ -21,7 +21,7 @@ use evermint_cli::common::out::Render;
 use evermint_cli::context::prepared::{ADMIN_TOKEN, CA_CERTIFICATE, CA_KEY, PreparedCluster};
 use evermint_core::id::Name;
 use evermint_core::suggest;
-use evermint_core::suggestion::quoted;
+use evermint_core::suggestion::{Suggestion, quoted};
 use evermint_core::time::millis;
 use evermint_process::exit::{advised, usage};
 use evermint_process::stdio::note;
@@ -39,7 +39,7 @@ pub(crate) const EXAMPLES: &str = "\
 Examples:
   evermint cluster prepare a b c
       A new cluster. Copy each folder and the program to its host, and run the folder's script there.
-  evermint cluster prepare d
+  evermint cluster prepare --add d
       Adds a host to the cluster of the current context.
   evermint cluster prepare b
       Renews the certificate of a host, or prepares its replacement.
@@ -56,6 +56,9 @@ pub struct PrepareArgs {
     /// Names or IP addresses at which both the clients and the other hosts reach each host.
     #[arg(required = true, value_name = "HOST")]
     hosts: Vec<Host>,
+    /// Add these new hosts to the cluster of the current context, and give them its keys.
+    #[arg(long)]
+    add: bool,
     /// The cluster's directory, for its keys and a folder per host. Default: that of the context,
     /// or ~/.config/evermint/clusters/team.
     #[arg(long, value_name = "DIR")]
@@ -93,7 +96,7 @@ struct PreparedHost {
 
 impl PrepareArgs {
     /// Uses only the context's name and the output format of `client`.
-    pub(crate) async fn run(self, client: &ClientArgs) -> Result<()> {
+    pub(crate) async fn run(self, client: &ClientArgs, is_context_given: bool) -> Result<()> {
         let context = client.context.as_deref().filter(|name| !name.is_empty());
         if let Some(Err(problem)) = context.map(str::parse::<Name>) {
             return Err(usage(format!("--context {problem}")));
@@ -110,6 +113,17 @@ impl PrepareArgs {
         let urls = |hosts: &[Host]| Vec::from_iter(hosts.iter().map(|host| settings.url(host)));
 
         let is_new = directory.is_new();
+        if self.add && is_new {
+            return Err(usage(format!(
+                "--add needs an existing cluster, and {} has none; name it with --context or --out",
+                cluster.directory.display()
+            )));
+        }
+        let is_chosen = self.add || self.out.is_some() || is_context_given;
+        if !is_new && !is_chosen && !directory.hosts().iter().any(|host| named.contains(host)) {
+            return Err(unknown_hosts(&cluster.context, &named));
+        }
+
         let mut is_running = false;
         if is_new {
             directory.refuse_used_folders(&named)?;
@@ -198,6 +212,22 @@ impl PrepareArgs {
         }
         Ok(Vec::from_iter(names))
     }
+}
+
+/// The error for hosts that may be meant for a second cluster, which must not get this one's keys.
+fn unknown_hosts(context: &str, hosts: &[Host]) -> anyhow::Error {
+    let hosts = Vec::from_iter(hosts.iter().map(Host::to_string)).join(" ");
+    let with = |option: &str| Suggestion::new(format!("cluster prepare {hosts} {option}"));
+    advised(
+        format!(
+            "the cluster of context {context} has none of these hosts, so it is unclear whether they should get its keys"
+        ),
+        format!(
+            "to add them to it, run {}; for a new cluster, run {}",
+            with("--add"),
+            with("--context NAME")
+        ),
+    )
 }
 
 /// New keys do not fit a cluster that is already running on these hosts.

@@ -171,7 +171,10 @@ impl Clients for Services {
     ) -> Result<Response<v1::RotateClientSecretResponse>, Status> {
         let (call, request) = split_request(request)?;
         let (workspace, name) = named(&request.workspace, "name", &request.name)?;
-        let keep_old = Duration::from_millis(request.keep_old_ms);
+        let keep_old = request.keep_old_ms.map(Duration::from_millis).ok_or_else(|| {
+            let problem = "is missing; give the time for which the old secret stays valid, or 0 if it has leaked";
+            crate::error::invalid_field("keep_old_ms", problem)
+        })?;
         let written = self
             .operations
             .rotate_client_secret(&call, &workspace, &name, keep_old);

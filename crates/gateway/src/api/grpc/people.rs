@@ -10,7 +10,9 @@ use tonic::{Request, Response, Status};
 
 use super::{Services, duration, page, secret_text, split_request};
 use crate::auth::roles::RoleGrant;
-use crate::operations::people::{PersonChanges, leftovers};
+use crate::error;
+use crate::operations::people::PersonChanges;
+use crate::operations::people::access::{AccessState, Decision, Entry};
 use crate::validate::RequestValidator;
 
 /// Maximum length of a name, in bytes. The audit trail would cut off a much longer one.
@@ -75,14 +77,25 @@ impl People for Services {
             ttl: duration(request.ttl_ms),
             rotate_token: request.rotate_token,
             resume: request.resume,
+            decision: Decision {
+                suspend: request.suspend,
+                keep: request.keep.into_iter().collect(),
+            },
         };
         let name = fields.finish(|| name)?;
 
         let written = self.operations.update_person(&call, &name, changes).await?;
         let person = written.state.people.get(&name);
+        let (token, leftovers) = &written.result;
         Ok(Response::new(v1::UpdatePersonResponse {
             person: person.map(|person| self.encode_person(person)),
-            token: secret_text(written.result.as_ref()),
+            token: secret_text(token.as_ref()),
+            leftovers: leftovers
+                .iter()
+                .take(LEFTOVERS_MAX)
+                .map(encode_entry)
+                .collect(),
+            omitted: leftovers.len().saturating_sub(LEFTOVERS_MAX) as u64,
             position: written.position.0,
             pending_replicas: self.pending_replicas(written.position).await,
         }))
@@ -97,26 +110,78 @@ impl People for Services {
         let name = name(&mut fields, &request.name);
         let name = fields.finish(|| name)?;
 
-        let written = self.operations.remove_person(&call, &name).await?;
-        let pending_replicas = self.pending_replicas(written.position).await;
-
-        // This state also has what other replicas accepted before they applied the removal.
-        let state = self.operations.replica.latest();
-        let found = leftovers::find(&state, &name);
-        let leftovers = found.iter().take(LEFTOVERS_MAX).map(|object| v1::Leftover {
-            kind: object.kind.to_owned(),
-            workspace: object.workspace.to_owned(),
-            name: object.name.to_owned(),
-            created: object.is_created,
-        });
+        let decision = Decision {
+            suspend: request.suspend,
+            keep: request.keep.into_iter().collect(),
+        };
+        let written = self
+            .operations
+            .remove_person(&call, &name, &decision)
+            .await?;
+        let (removed, leftovers) = &written.result;
         Ok(Response::new(v1::RemovePersonResponse {
-            removed: written.result,
+            removed: *removed,
             position: written.position.0,
-            pending_replicas,
-            leftovers: leftovers.collect(),
-            omitted: found.len().saturating_sub(LEFTOVERS_MAX) as u64,
-            since_ms: leftovers::complete_since(&state).map(|date| date.0),
+            pending_replicas: self.pending_replicas(written.position).await,
+            leftovers: leftovers
+                .iter()
+                .take(LEFTOVERS_MAX)
+                .map(encode_entry)
+                .collect(),
+            omitted: leftovers.len().saturating_sub(LEFTOVERS_MAX) as u64,
         }))
+    }
+
+    async fn list_access(
+        &self,
+        request: Request<v1::ListAccessRequest>,
+    ) -> Result<Response<v1::ListAccessResponse>, Status> {
+        let (call, request) = split_request(request)?;
+        let all = self.operations.access(&call)?.into_iter();
+        let all = all.map(|found| (found.0.object(), encode_entry(&found)));
+        let (entries, next_page_token) = page::by_key(all, &request.page_token, request.page_size)?;
+        Ok(Response::new(v1::ListAccessResponse {
+            entries,
+            next_page_token,
+        }))
+    }
+
+    async fn resume_access(
+        &self,
+        request: Request<v1::ResumeAccessRequest>,
+    ) -> Result<Response<v1::ResumeAccessResponse>, Status> {
+        let (call, request) = split_request(request)?;
+        if request.all != request.objects.is_empty() {
+            return Err(error::invalid_field(
+                "objects",
+                "is needed, unless `all` is set; give only one of them",
+            )
+            .into());
+        }
+
+        let named = request.objects.into_iter().collect();
+        let (resumed, still_suspended) = self.operations.resume_access(&call, &named).await?;
+        Ok(Response::new(v1::ResumeAccessResponse {
+            resumed: resumed as u64,
+            still_suspended: still_suspended as u64,
+            position: self.operations.replica.latest().meta.position.0,
+        }))
+    }
+}
+
+fn encode_entry((entry, state): &(Entry, AccessState)) -> v1::AccessEntry {
+    v1::AccessEntry {
+        kind: entry.kind.to_owned(),
+        workspace: entry.workspace.iter().map(ToString::to_string).collect(),
+        name: entry.name.to_string(),
+        object: entry.object(),
+        state: state.to_string(),
+        former_holders: entry
+            .former_holders
+            .iter()
+            .map(ToString::to_string)
+            .collect(),
+        ends_at_ms: entry.ends_at.map(|end| end.0),
     }
 }
 
@@ -127,7 +192,7 @@ impl Services {
     }
 
     fn encode_person(&self, person: &Person) -> v1::Person {
-        let state = if person.is_suspended {
+        let state = if person.suspension().is_some() {
             "suspended"
         } else if person.expires_at <= self.operations.replica.view.wall() {
             "expired"

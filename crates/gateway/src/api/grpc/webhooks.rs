@@ -68,14 +68,19 @@ impl Webhooks for Services {
         let mut fields = RequestValidator::default();
         let workspace = fields.workspace(&request.workspace);
         let name = fields.parse("name", &request.name);
-        fields.at_most("grace_ms", request.grace_ms, GRACE_MAX_MS);
-        if request.grace_ms > 0 && !request.rotate_secret {
-            fields.problem("grace_ms", "needs rotate_secret");
+        match (request.rotate_secret, request.grace_ms) {
+            (true, Some(ms)) => fields.at_most("grace_ms", ms, GRACE_MAX_MS),
+            (true, None) => fields.problem(
+                "grace_ms",
+                "is missing; give the time for which the old secret keeps signing, or 0 if it has leaked",
+            ),
+            (false, Some(1..)) => fields.problem("grace_ms", "needs rotate_secret"),
+            (false, Some(0) | None) => {}
         }
         let changes = WebhookChanges {
             url: Some(request.url).filter(|url| !url.is_empty()),
             types: Some(types(&mut fields, &request.events)).filter(|types| !types.is_empty()),
-            grace_ms: request.rotate_secret.then_some(request.grace_ms),
+            grace_ms: request.grace_ms.filter(|_| request.rotate_secret),
         };
         if let Some(url) = &changes.url {
             fields.text("url", url, URL_MAX);

@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use super::response;
 use crate::auth::caller::Caller;
 use crate::auth::identity::workload::{Purpose, Wanted};
+use crate::auth::person;
 use crate::auth::policy::{self, AllowedCallers, MethodPolicy, RoleScope};
 use crate::auth::roles::Role;
 use crate::error::{self, Error};
@@ -153,6 +154,7 @@ async fn answer(
         policy::check(&READ_POLICY, &caller)?;
     }
     let call = exchange.admit(caller)?;
+    person::confirm(&authenticator.replica, &call.caller).await?;
 
     let operations = &server.operations;
     if let Some(text) = &parameters.refused {

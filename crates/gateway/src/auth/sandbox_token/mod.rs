@@ -81,6 +81,8 @@ pub(crate) struct SignedToken {
     pub(crate) id: SandboxTokenId,
     pub(crate) text: String,
     pub(crate) expires_at: CalendarMs,
+    /// When the last renewal of this token would expire.
+    pub(crate) renewable_until: CalendarMs,
 }
 
 /// The verified claims of a sandbox token, or of the identity token with which a sandbox logged in.
@@ -189,6 +191,9 @@ impl SandboxClaims {
             Some(epoch) if epoch > self.epoch => return Err(TokenError::Revoked),
             Some(_) | None => return Err(TokenError::Unknown),
         }
+        if let Some(cause) = sandbox.and_then(|sandbox| state.suspension_of(sandbox)) {
+            return Err(TokenError::Suspended("sandbox", cause));
+        }
         if self.remaining(state, now).is_zero() {
             return Err(TokenError::Expired);
         }
@@ -264,6 +269,7 @@ pub(crate) fn sign(
         id,
         text,
         expires_at: CalendarMs(ends * 1_000),
+        renewable_until: CalendarMs(first * 1_000) + RENEWABLE,
     })
 }
 
@@ -363,6 +369,8 @@ mod tests {
             expires_at: None,
             set: String::new(),
             user: None,
+            creator: String::new(),
+            custody: Default::default(),
         }
     }
 

@@ -14,12 +14,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use evermint_core::cluster_ca::{JoinTokenId, PinnedJoinToken, sha256};
+use evermint_core::command::RecordBackup;
 use evermint_core::command::{Command, CreateJoinToken};
 use evermint_core::id::ReplicaId;
 use evermint_core::secret::Secret;
 use evermint_core::settings::Settings;
 use evermint_core::state::State;
 use evermint_core::time::{CalendarMs, millis};
+use evermint_core::version::Feature;
 use zeroize::Zeroizing;
 
 use super::Operations;
@@ -45,6 +47,9 @@ pub(crate) struct IssuedJoinToken {
     pub(crate) join_token: PinnedJoinToken,
     pub(crate) expires_at: CalendarMs,
 }
+
+/// How long a backup waits for its audit record.
+const RECORD_WAIT: Duration = Duration::from_secs(2);
 
 impl Operations {
     pub(crate) async fn cluster_status(
@@ -80,8 +85,16 @@ impl Operations {
 
     /// Creates a backup of everything that was committed when the call began.
     pub(crate) async fn backup(&self, call: &Call) -> Result<BackupPieces, Error> {
-        call.require(Role::Admin, RoleTarget::Everywhere)?;
+        let permit = call.require(Role::Admin, RoleTarget::Everywhere)?;
         let state = self.replica.read(true).await?;
+
+        // A cluster whose disks are full cannot write the record, and needs the backup all the more.
+        if state.has(Feature::Custody) {
+            let record = self.propose(&permit, Command::RecordBackup(RecordBackup {}));
+            if !matches!(tokio::time::timeout(RECORD_WAIT, record).await, Ok(Ok(_))) {
+                tracing::warn!(who = permit.origin().who, "a backup has no audit record");
+            }
+        }
         self.ports.control.backup(state).map_err(backup_failed)
     }
 

@@ -1,6 +1,6 @@
 //! Adds, lists, changes and removes people. Only admins may do any of this.
 
-pub(crate) mod leftovers;
+pub(crate) mod access;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,6 +17,7 @@ use evermint_core::version::Feature;
 use evermint_proto::reason::Reason;
 use tokio::time::Instant;
 
+use self::access::{AccessState, Decision, Entry};
 use super::clients::generate_secret;
 use super::{Operations, RETRY_EVERY, Written};
 use crate::auth::caller::{Call, Caller, Permit};
@@ -32,7 +33,11 @@ pub(crate) struct PersonChanges {
     pub(crate) ttl: Option<Duration>,
     pub(crate) rotate_token: bool,
     pub(crate) resume: bool,
+    pub(crate) decision: Decision,
 }
+
+/// The objects whose secrets a person holds without the right to them, and what became of each.
+pub(crate) type Leftovers = Vec<(Entry, AccessState)>;
 
 impl Operations {
     /// Adds a person, and returns their token.
@@ -51,6 +56,8 @@ impl Operations {
                  token would restrict nothing; set admin_token_file on each replica first",
             ));
         }
+
+        self.check_roles_are_known(&roles)?;
 
         let (token, stored) = generate_secret(TOKEN_PREFIX)?;
         let command = Command::AddPerson(AddPerson {
@@ -83,19 +90,45 @@ impl Operations {
         call: &Call,
         name: &Name,
         changes: PersonChanges,
-    ) -> Result<Written<Option<Secret>>, Error> {
+    ) -> Result<Written<(Option<Secret>, Leftovers)>, Error> {
         let permit = self.permit_change_of_people(call)?;
+        let decision = &changes.decision;
+        self.check_roles_are_known(changes.roles.iter().flatten())?;
+        self.check_decision(decision).await?;
+
+        let settles = changes.roles.is_some() || decision.is_given();
         let new = changes.rotate_token.then(|| generate_secret(TOKEN_PREFIX));
         let (token, stored) = new.transpose()?.unzip();
-
-        let command = Command::UpdatePerson(UpdatePerson {
+        let mut update = UpdatePerson {
             name: name.clone(),
             roles: changes.roles,
             token: stored.map(|stored| stored.digest),
             expires_at: changes.ttl.map(|ttl| self.replica.view.wall() + ttl),
             resume: changes.resume,
+        };
+        if !settles {
+            let written = self.propose(&permit, Command::UpdatePerson(update)).await?;
+            return Ok(written.map(|_, _| (token, Vec::new())));
+        }
+
+        // A new token comes last, because an open decision fails the call, which would lose it.
+        let replacement = update.token.take().map(|digest| UpdatePerson {
+            name: name.clone(),
+            roles: None,
+            token: Some(digest),
+            expires_at: None,
+            resume: false,
         });
-        Ok(self.propose(&permit, command).await?.map(|_, _| token))
+        let mut written = self.propose(&permit, Command::UpdatePerson(update)).await?;
+        let settled = self.settle_leftovers(&permit, name, decision, "has the new roles");
+        let (leftovers, settled_at) = settled.await?;
+        if let Some(replacement) = replacement {
+            written = self
+                .propose(&permit, Command::UpdatePerson(replacement))
+                .await?;
+        }
+        written.position = written.position.max(settled_at);
+        Ok(written.map(|_, _| (token, leftovers)))
     }
 
     /// Removes a person, and returns whether they still existed.
@@ -106,15 +139,33 @@ impl Operations {
         &self,
         call: &Call,
         name: &Name,
-    ) -> Result<Written<bool>, Error> {
+        decision: &Decision,
+    ) -> Result<Written<(bool, Leftovers)>, Error> {
         let permit = self.permit_change_of_people(call)?;
+        self.check_decision(decision).await?;
         let command = Command::RemovePerson(RemovePerson { name: name.clone() });
         let mut written = self.propose(&permit, command).await?;
-        if !written.result {
+
+        let (leftovers, settled_at) = self
+            .settle_leftovers(&permit, name, decision, "is removed")
+            .await?;
+        if !written.result && leftovers.is_empty() {
             written.position = last_removal(&written.state, name)
                 .ok_or_else(|| error::not_found(Kind::Person, name))?;
         }
-        Ok(written)
+        written.position = written.position.max(settled_at);
+        Ok(written.map(|existed, _| (existed, leftovers)))
+    }
+
+    /// A replica of an earlier release would ignore the role `runner`.
+    fn check_roles_are_known<'a>(
+        &self,
+        roles: impl IntoIterator<Item = &'a String>,
+    ) -> Result<(), Error> {
+        if roles.into_iter().any(|role| role.starts_with("runner@")) {
+            self.require_feature(Feature::Custody)?;
+        }
+        Ok(())
     }
 
     /// Waits until the other replicas report that they have applied `position`, and returns those

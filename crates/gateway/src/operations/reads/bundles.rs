@@ -27,6 +27,7 @@ use crate::bundle::cache;
 use crate::error::{self, Error};
 use crate::names;
 use crate::operations::Operations;
+use crate::operations::sandboxes::ownership::check_may_use;
 
 /// The sandbox that a request names, by name or id.
 pub(crate) struct SandboxName {
@@ -66,8 +67,8 @@ pub(crate) struct TokenReport {
 }
 
 impl Operations {
-    /// Reads a bundle: a sandbox its own one, an editor that of any sandbox in its workspace.
-    /// `None` stands for the calling sandbox.
+    /// Reads a bundle: a sandbox its own one, an editor that of any sandbox in its workspace, a runner
+    /// that of a sandbox that it has created. `None` stands for the calling sandbox.
     pub(crate) async fn read_bundle(
         self: &Arc<Self>,
         call: &Call,
@@ -196,38 +197,43 @@ impl Operations {
         call: &Call,
         named: Option<&SandboxName>,
     ) -> Result<(Arc<Sandbox>, Permit), Error> {
-        let calling_sandbox = match &call.caller {
-            Caller::Sandbox(claims) => Some(claims.sandbox),
-            Caller::Anyone | Caller::Operator(_) | Caller::Client(_) => None,
-        };
-        let look_up = |state: &State| {
-            let Some(named) = named else {
-                return state.sandboxes.get(&calling_sandbox?).cloned();
-            };
-            let by_id = named.name.as_str().parse::<SandboxId>().ok();
-            let by_id = by_id.and_then(|id| state.sandboxes.get(&id));
-            let found = by_id.or_else(|| state.sandbox_named(&named.workspace, &named.name));
-            found.cloned()
-        };
+        let is_running = |sandbox: &Arc<Sandbox>| !sandbox.is_expired(self.replica.now());
 
-        let found = self.replica.find(look_up).await?;
-        let found = found.filter(|sandbox| !sandbox.is_expired(self.replica.now()));
-        if calling_sandbox.is_some() {
-            let (_, permit) = call.require_sandbox()?;
-            // A sandbox does not learn whether another one exists.
-            let sandbox = found.filter(|sandbox| Some(sandbox.id) == calling_sandbox);
+        // The token identifies the sandbox, whichever workspace the request names.
+        if let Ok((claims, permit)) = call.require_sandbox() {
+            let own = |state: &State| state.sandboxes.get(&claims.sandbox).cloned();
+            let is_named = |sandbox: &Arc<Sandbox>| {
+                named.is_none_or(|named| {
+                    named.name == sandbox.name
+                        || named.name.as_str().parse().ok() == Some(sandbox.id)
+                })
+            };
+            let own = self
+                .replica
+                .find(own)
+                .await?
+                .filter(is_running)
+                .filter(is_named);
             let denied = || error::denied("a sandbox may read its own bundle, and no other");
-            return Ok((sandbox.ok_or_else(denied)?, permit));
+            return Ok((own.ok_or_else(denied)?, permit));
         }
 
         let Some(named) = named else {
             return Err(error::denied("this method requires a sandbox principal"));
         };
+        let look_up = |state: &State| {
+            let by_id = named.name.as_str().parse::<SandboxId>().ok();
+            let by_id = by_id.and_then(|id| state.sandboxes.get(&id));
+            let found = by_id.or_else(|| state.sandbox_named(&named.workspace, &named.name));
+            found.cloned()
+        };
+        let found = self.replica.find(look_up).await?.filter(is_running);
 
         // An id can name a sandbox in another workspace than the request does.
         let workspace = found.as_ref().map_or(&named.workspace, |s| &s.workspace);
-        let permit = call.require(Role::Editor, workspace)?;
+        let permit = call.require(Role::Runner, workspace)?;
         let sandbox = found.ok_or_else(|| error::not_found(Kind::Sandbox, &named.name))?;
+        check_may_use(call, &sandbox)?;
         Ok((sandbox, permit))
     }
 

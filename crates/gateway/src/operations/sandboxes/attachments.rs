@@ -72,7 +72,7 @@ impl Operations {
         wait: Duration,
     ) -> Result<Written<Attached>, Error> {
         let workspace = &pair.workspace;
-        call.require_backend_or(Role::Editor, workspace)?;
+        call.require_backend_or(Role::Runner, workspace)?;
 
         // Catch up with the leader, because the checks compare with the current terms and refresh.
         let state = self.replica.read(true).await?;

@@ -4,7 +4,7 @@ pub(crate) mod attachments;
 pub(crate) mod calls;
 mod environment;
 mod grant_risk;
-mod ownership;
+pub(crate) mod ownership;
 pub(crate) mod tokens;
 
 use std::sync::Arc;
@@ -17,6 +17,7 @@ use evermint_core::command::{
 use evermint_core::id::{Name, ShardId, Workspace};
 use evermint_core::provider::Sandbox;
 use evermint_core::state::State;
+use evermint_core::version::Feature;
 
 use super::{Operations, Written};
 use crate::auth::caller::Call;
@@ -49,10 +50,15 @@ impl Operations {
         providers: &[Name],
     ) -> Result<Written<Option<Arc<Sandbox>>>, Error> {
         let (id, workspace) = (new.id, &new.workspace);
-        let permit = call.require_backend_or(Role::Editor, workspace)?;
+        let permit = call.require_backend_or(Role::Runner, workspace)?;
         if let Some(backend) = call.caller.backend() {
             check_sandbox_of_backend(&new)?;
             new.backend = Some(backend.id);
+        } else if new.user.is_some() || new.identity.is_some() {
+            // These lead to the tokens of the workspace's users, and to logins of other programs.
+            call.require(Role::Editor, workspace)?;
+        } else if call.require(Role::Editor, workspace).is_err() {
+            self.require_feature(Feature::Custody)?;
         }
 
         self.check_identity_rule(call, workspace, new.identity.as_ref())
@@ -119,9 +125,9 @@ impl Operations {
         workspace: &Workspace,
         name: &Name,
     ) -> Result<Written<bool>, Error> {
-        let permit = call.require_backend_or(Role::Editor, workspace)?;
+        let permit = call.require_backend_or(Role::Runner, workspace)?;
         let command = |sandbox: &Sandbox| {
-            ownership::check_owner(call, sandbox)?;
+            ownership::check_may_use(call, sandbox)?;
             Ok(Command::DeleteSandbox(DeleteSandbox { id: sandbox.id }))
         };
         self.delete(&permit, workspace, name, command).await

@@ -44,8 +44,9 @@ impl Operations {
         lifetime: Option<Duration>,
         certificate: Option<Thumbprint>,
     ) -> Result<SignedToken, Error> {
-        let permit = call.require(Role::Editor, workspace)?;
-        let sandbox = self.find::<Sandbox>(workspace, sandbox).await?;
+        call.require(Role::Runner, workspace)?;
+        let (permit, sandbox) = self.editable_sandbox(call, workspace, sandbox).await?;
+        self.refuse_suspended(&sandbox).await?;
         let lifetime = lifetime.unwrap_or(LIFETIME);
         let chain = RenewalChain {
             issued: self.replica.date(),
@@ -70,6 +71,7 @@ impl Operations {
         name: &Name,
     ) -> Result<Secret, Error> {
         let (permit, sandbox) = self.editable_sandbox(call, workspace, name).await?;
+        self.refuse_suspended(&sandbox).await?;
         let sandbox = sandbox.id;
         let access = Access::SecretIssued;
         let written = self
@@ -93,6 +95,23 @@ impl Operations {
             epoch,
         )
         .map_err(|_| error::internal("this replica has no data key"))
+    }
+
+    /// A new token or secret of a suspended sandbox would not work.
+    async fn refuse_suspended(&self, sandbox: &Sandbox) -> Result<(), Error> {
+        if self.state().suspension_of(sandbox).is_none() {
+            return Ok(());
+        }
+
+        let state = self.replica.read(true).await?;
+        let current = state.sandboxes.get(&sandbox.id);
+        match current.and_then(|current| state.suspension_of(current)) {
+            Some(cause) => Err(error::new(
+                Reason::FailedPrecondition,
+                TokenError::Suspended("sandbox", cause).to_string(),
+            )),
+            None => Ok(()),
+        }
     }
 
     /// Creates a new token for the calling sandbox. The old one stays valid until it expires.
@@ -185,8 +204,9 @@ impl Operations {
         workspace: &Workspace,
         sandbox: &Name,
     ) -> Result<Written<bool>, Error> {
-        let permit = call.require(Role::Editor, workspace)?;
-        let id = self.find::<Sandbox>(workspace, sandbox).await?.id;
+        call.require(Role::Runner, workspace)?;
+        let (permit, sandbox) = self.editable_sandbox(call, workspace, sandbox).await?;
+        let id = sandbox.id;
         let command = Command::RevokeSandboxTokens(RevokeSandboxTokens { id });
         let written = self.propose(&permit, command).await?;
 

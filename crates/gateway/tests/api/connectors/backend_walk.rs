@@ -40,7 +40,7 @@ const REFUSED: &str = "CreateProvider GetProvider ListProviders UpdateProvider D
     ApplyResources ExportResources \
     CreateClient GetClient ListClients UpdateClient RotateClientSecret DeleteClient TestIdentityIssuers \
     GetClusterStatus GetCaller ListWorkspaces RemoveReplica CreateJoinToken ChangeSettings ChooseVoters Backup \
-    AddPerson ListPeople UpdatePerson RemovePerson \
+    AddPerson ListPeople UpdatePerson RemovePerson ListAccess ResumeAccess \
     CreateWebhook ListWebhooks UpdateWebhook DeleteWebhook \
     GetClusterIdentity GetKeyStatus RotateDataKey RotateSigningKey ReplaceAuthority SetClusterIdentity RotateIdentityKey ListAudit";
 

@@ -168,7 +168,7 @@ pub(super) const ACTS: &[Act] = &[
     act("Inference/ResolveRoute", Editor, &[ReturnSecret], |now| {
         named(now, "spare")
     }),
-    act("Sandboxes/CreateSandbox", Editor, &[Change], |now| {
+    act("Sandboxes/CreateSandbox", Runner, &[Change], |now| {
         sandbox(now, &format!("s{}", now.n))
     }),
     // A rule for the token of the admin, who has to stay the admin in all later calls.
@@ -274,7 +274,14 @@ pub(super) const ACTS: &[Act] = &[
         "Clients/RotateClientSecret",
         Editor,
         &[Change, ReturnSecret],
-        |now| named(now, "spare"),
+        |now| {
+            let request = v1::RotateClientSecretRequest {
+                workspace: now.workspace(),
+                name: "spare".to_owned(),
+                keep_old_ms: Some(0),
+            };
+            request.encode_to_vec()
+        },
     ),
     act("Clients/UpdateClient", Editor, &[Change], |now| {
         let request = v1::UpdateClientRequest {
@@ -322,6 +329,7 @@ pub(super) const ACTS: &[Act] = &[
                 workspace: now.workspace(),
                 name: "spare".to_owned(),
                 rotate_secret: true,
+                grace_ms: Some(0),
                 ..Default::default()
             };
             request.encode_to_vec()
@@ -344,7 +352,21 @@ pub(super) const ACTS: &[Act] = &[
     }),
     cluster_act("People/RemovePerson", &[Change], |_| {
         let name = "spare".to_owned();
-        v1::RemovePersonRequest { name }.encode_to_vec()
+        v1::RemovePersonRequest {
+            name,
+            keep: Vec::new(),
+            suspend: false,
+        }
+        .encode_to_vec()
+    }),
+    cluster_act("People/ListAccess", &[], |_| Vec::new()),
+    // Nothing is suspended here.
+    cluster_act("People/ResumeAccess", &[], |_| {
+        let all = v1::ResumeAccessRequest {
+            all: true,
+            objects: Vec::new(),
+        };
+        all.encode_to_vec()
     }),
     cluster_act("Cluster/RemoveReplica", &[Change], |now| {
         let newest = now.state.replicas.keys().max().unwrap();

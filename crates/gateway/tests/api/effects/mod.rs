@@ -11,7 +11,7 @@ use evermint_core::id::{CredentialId, CredentialKey, InstallationId, Name, Works
 use evermint_core::profile::Scope;
 use evermint_core::secret::{DataKeyId, Sealed};
 use evermint_core::state::State;
-use evermint_gateway::CallerRole::{self, Admin, Editor, Known, Maintainer, Reader};
+use evermint_gateway::CallerRole::{self, Admin, Editor, Known, Maintainer, Reader, Runner};
 use evermint_gateway::{AllowedCallers, METHODS};
 use evermint_proto::v1;
 use prost::Message;
@@ -33,9 +33,10 @@ const WORKSPACES: [&str; 2] = [A, B];
 const CLUSTER: &str = "the cluster";
 
 /// A claim, and its role in each workspace.
-const OPERATORS: [(&str, [CallerRole; 2]); 8] = [
+const OPERATORS: [(&str, [CallerRole; 2]); 9] = [
     ("nothing", [Known, Known]),
     ("reader-a", [Reader, Known]),
+    ("runner-all", [Runner, Runner]),
     ("maintainer-a", [Maintainer, Known]),
     ("editor-a", [Editor, Known]),
     ("reader-all", [Reader, Reader]),
@@ -450,7 +451,7 @@ async fn try_all_acts(api: Api) {
         } else {
             roles[place]
         };
-        let is_allowed = held >= act.needs;
+        let is_allowed = held.includes(act.needs);
         let part = if act.about_cluster {
             CLUSTER
         } else {

@@ -68,7 +68,14 @@ async fn simultaneous_requests_with_one_key_write_once() {
     let (harness, _) = start().await;
     let other = harness.beside().await;
     ok(client(&harness, "create", "ci")).await;
-    let rotate = |at: &Harness| send(post(at, "k", "/v1/clients/ci:rotate", &json!({})));
+    let rotate = |at: &Harness| {
+        send(post(
+            at,
+            "k",
+            "/v1/clients/ci:rotate",
+            &json!({"keep_old_ms": 0}),
+        ))
+    };
     let replicas = [&harness, &other].repeat(8);
     let answers = futures::future::join_all(replicas.into_iter().map(rotate)).await;
     let (_, expected) = rotate(&harness).await;

@@ -13,7 +13,7 @@ use evermint_core::secret::Sealed;
 use evermint_core::state::State;
 use evermint_proto::replica::v1 as wire;
 use evermint_seal::{Context, Keyring};
-use evermint_tls::{ClientAuth, ClientConfigs, client_config, provider, server_config};
+use evermint_tls::{ClientAuth, client_config, provider, server_config};
 use rcgen::KeyPair;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
@@ -44,7 +44,7 @@ pub(crate) struct BuiltIn {
     pub(crate) join_token: Option<PinnedJoinToken>,
     pub(crate) server: watch::Sender<Arc<ServerConfig>>,
     pub(crate) client: watch::Sender<Arc<ClientConfig>>,
-    pub(crate) joining_client: ClientConfigs,
+    pub(crate) joining_client: watch::Sender<Arc<ClientConfig>>,
     date: ClusterDate,
     me: OnceLock<Member>,
     join_identity: Mutex<JoinIdentity>,
@@ -95,7 +95,7 @@ impl BuiltIn {
             join_token: tls.join_token.clone(),
             server: watch::channel(Arc::new(server)).0,
             client: watch::channel(Arc::new(client)).0,
-            joining_client: watch::channel(Arc::new(joining_client)).1,
+            joining_client: watch::channel(Arc::new(joining_client)).0,
             date,
             me: OnceLock::new(),
             join_identity: Mutex::new(join_identity),
@@ -148,6 +148,11 @@ impl BuiltIn {
     /// the cluster CA, it uses the certificate from the response to its join.
     pub(crate) fn set_member(&self, me: Member, state: &State) -> Result<(), Error> {
         self.me.get_or_init(|| me);
+
+        // A member only calls `Hello` with it, also at a cluster that has replaced its CA.
+        let unpinned = client_config(Arc::new(PinnedCaVerifier::new(None)), None)?;
+        self.joining_client.send_replace(Arc::new(unpinned));
+
         let join_identity = lock(&self.join_identity);
         if state.cluster_ca.is_some() {
             join_identity.forget();

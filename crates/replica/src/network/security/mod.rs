@@ -31,7 +31,9 @@ pub(crate) use cluster_date::ClusterDate;
 use evermint_tls::{ClientConfigs, ServerConfigs};
 pub(crate) use handshakes::handshake_logger;
 pub(crate) use names::{CertificateNames, InvalidHost};
-pub(crate) use proof::{ProofSigner, ProofVerifier, check_join, sign_join};
+pub(crate) use proof::{
+    ProofSigner, ProofVerifier, ask_standing, check_join, sign_join, tell_standing, verify_standing,
+};
 use tonic::Status;
 use tonic::transport::server::{TcpConnectInfo, TlsConnectInfo};
 
@@ -92,7 +94,7 @@ impl Security {
         match self {
             Self::Plain => None,
             Self::Files(files) => Some(files.client.clone()),
-            Self::BuiltIn(built_in) => Some(built_in.joining_client.clone()),
+            Self::BuiltIn(built_in) => Some(built_in.joining_client.subscribe()),
         }
     }
 

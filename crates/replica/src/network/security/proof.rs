@@ -15,6 +15,7 @@ use prost::Message as _;
 use tonic::metadata::{Binary, MetadataValue};
 use tonic::service::Interceptor;
 use tonic::{Request, Status};
+use uuid::Uuid;
 
 use crate::storage::identity::Member;
 
@@ -88,6 +89,43 @@ pub(crate) fn check_join(
         return Err(Status::unavailable(problem));
     }
     check(keyring, &join_text(join), &join.macs)
+}
+
+/// A `Hello` that asks for the standing of the peer's cluster.
+pub(crate) fn ask_standing(keyring: &Keyring) -> wire::HelloRequest {
+    let challenge = Bytes::copy_from_slice(Uuid::new_v4().as_bytes());
+    wire::HelloRequest {
+        macs: prove(keyring, &text("hello", [&challenge])),
+        challenge,
+    }
+}
+
+/// Adds `standing` to the response, if the caller has the KEK.
+pub(crate) fn tell_standing(
+    keyring: &Keyring,
+    request: &wire::HelloRequest,
+    standing: &wire::Standing,
+    response: &mut wire::HelloResponse,
+) {
+    if keyring.is_proven(&text("hello", [&request.challenge]), &request.macs) {
+        response.standing = standing.encode_to_vec().into();
+        response.macs = prove(keyring, &standing_text(request, response));
+    }
+}
+
+/// Removes the standing from a response that does not prove it.
+pub(crate) fn verify_standing(
+    keyring: &Keyring,
+    request: &wire::HelloRequest,
+    response: &mut wire::HelloResponse,
+) {
+    if !keyring.is_proven(&standing_text(request, response), &response.macs) {
+        response.standing.clear();
+    }
+}
+
+fn standing_text(request: &wire::HelloRequest, response: &wire::HelloResponse) -> Vec<u8> {
+    text("standing", [&request.challenge, &response.standing])
 }
 
 fn prove(keyring: &Keyring, text: &[u8]) -> Vec<Bytes> {

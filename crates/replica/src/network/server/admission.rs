@@ -24,10 +24,10 @@ use crate::raft::propose;
 impl Admission for ServerState {
     async fn hello(
         &self,
-        _request: Request<wire::HelloRequest>,
+        request: Request<wire::HelloRequest>,
     ) -> Result<Response<wire::HelloResponse>, Status> {
         let member = self.member.get();
-        Ok(Response::new(wire::HelloResponse {
+        let mut response = wire::HelloResponse {
             cluster: member
                 .map(|m| m.cluster.0.to_be_bytes().to_vec().into())
                 .unwrap_or_default(),
@@ -36,7 +36,13 @@ impl Admission for ServerState {
             peer_address: self.peer_address.clone(),
             would_bootstrap: member.is_none() && self.may_bootstrap,
             challenge: self.challenge.to_vec().into(),
-        }))
+            ..wire::HelloResponse::default()
+        };
+
+        if let Some(standing) = self.succession.get().and_then(|own| own.standing()) {
+            security::tell_standing(&self.keyring, request.get_ref(), &standing, &mut response);
+        }
+        Ok(Response::new(response))
     }
 
     async fn join(

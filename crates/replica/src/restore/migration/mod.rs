@@ -95,6 +95,8 @@ pub async fn migrate(config: &Config, directories: &[PathBuf]) -> Result<Migrate
                 state.set_credential(&id, Some(credential));
             }
             restarted.stopped.clear();
+        } else {
+            evermint_core::apply::suspend_access(state, restarted);
         }
     };
 

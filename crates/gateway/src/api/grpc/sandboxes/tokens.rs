@@ -35,6 +35,7 @@ impl SandboxTokens for Services {
 
         Ok(Response::new(v1::IssueSandboxTokenResponse {
             expires_at_ms: token.expires_at.0,
+            renewable_until_ms: token.renewable_until.0,
             token: token.text,
             server_time_ms: self.operations.replica.date().0,
         }))
@@ -48,6 +49,7 @@ impl SandboxTokens for Services {
         let token = self.operations.renew_sandbox_token(&call).await?;
         Ok(Response::new(v1::RenewSandboxTokenResponse {
             expires_at_ms: token.expires_at.0,
+            renewable_until_ms: token.renewable_until.0,
             token: token.text,
             server_time_ms: self.operations.replica.date().0,
         }))
