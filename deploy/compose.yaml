@@ -30,6 +30,7 @@ x-environment: &environment
   EVERMINT_KEK_FILE: /run/key/kek
   EVERMINT_ADMIN_TOKEN_FILE: /run/key/admin-token
   EVERMINT_INSECURE_LOOPBACK: "true"
+  EVERMINT_BACKUP_DIRECTORY: /var/backups/evermint
 
 services:
   # Compose mounts a secret with the owner and the mode of its file, so the replicas' user needs a copy.
@@ -49,9 +50,9 @@ services:
       - |
         install --owner=10001 --mode=0400 /run/secrets/kek /run/key/kek
         [ -s /run/key/admin-token ] || evermint keygen --out /run/key/admin-token >/dev/null 2>&1
-        chown 10001 /run/key/admin-token
+        chown 10001 /run/key/admin-token /var/backups/evermint
     secrets: [kek]
-    volumes: ["key:/run/key"]
+    volumes: ["key:/run/key", "backups:/var/backups/evermint"]
   replica-1:
     <<: *replica
     command: ["serve"]
@@ -61,7 +62,7 @@ services:
       EVERMINT_PEER_LISTEN: "127.0.0.1:7444"
       EVERMINT_ADMIN_LISTEN: "127.0.0.1:7445"
       EVERMINT_GATEWAY: "http://127.0.0.1:7443"
-    volumes: ["replica-1:/var/lib/evermint", "key:/run/key:ro"]
+    volumes: ["replica-1:/var/lib/evermint", "key:/run/key:ro", "backups:/var/backups/evermint"]
   replica-2:
     <<: *replica
     command: ["serve"]
@@ -71,7 +72,7 @@ services:
       EVERMINT_PEER_LISTEN: "127.0.0.1:7454"
       EVERMINT_ADMIN_LISTEN: "127.0.0.1:7455"
       EVERMINT_GATEWAY: "http://127.0.0.1:7453"
-    volumes: ["replica-2:/var/lib/evermint", "key:/run/key:ro"]
+    volumes: ["replica-2:/var/lib/evermint", "key:/run/key:ro", "backups:/var/backups/evermint"]
   replica-3:
     <<: *replica
     command: ["serve"]
@@ -81,9 +82,10 @@ services:
       EVERMINT_PEER_LISTEN: "127.0.0.1:7464"
       EVERMINT_ADMIN_LISTEN: "127.0.0.1:7465"
       EVERMINT_GATEWAY: "http://127.0.0.1:7463"
-    volumes: ["replica-3:/var/lib/evermint", "key:/run/key:ro"]
+    volumes: ["replica-3:/var/lib/evermint", "key:/run/key:ro", "backups:/var/backups/evermint"]
 
 volumes:
+  backups:
   key:
   replica-1:
   replica-2:

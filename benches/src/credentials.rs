@@ -156,7 +156,7 @@ pub(crate) async fn restore(cluster: &Cluster, population: &Population) -> anyho
     let mut file = File::create(&backup)?;
     let keyring = Keyring::new(kek);
     let state = Arc::new(state(population, &keyring)?);
-    for piece in evermint_replica::backup(state, &keyring)? {
+    for piece in evermint_replica::backup(state, &Default::default(), &keyring)? {
         file.write_all(&piece?)?;
     }
     let mut command = evermint()?;

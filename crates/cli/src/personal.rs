@@ -40,6 +40,10 @@ impl ReplicaDirectory {
         self.path.join("evermint-data")
     }
 
+    pub fn backups_dir(&self) -> PathBuf {
+        self.path.join("backups")
+    }
+
     /// The commands that `--from-existing` has allowed.
     pub fn commands_dir(&self) -> PathBuf {
         self.path.join("commands")
@@ -73,6 +77,7 @@ impl ReplicaDirectory {
             self.kek_file(),
             self.admin_token_file(),
             self.data_dir(),
+            self.backups_dir(),
             self.commands_dir(),
         ]);
         secrets

@@ -37,8 +37,8 @@ pub use objects::{
 pub use rules::{
     amendment, backoff, bundle, change, client_secrets, clock_changes, derived, destinations,
     doubt, environment, failover, forwarding, invariant, lineage, losses, material_expiry,
-    placement, priority, refresh, refused_key, refused_token, renewal, requester, schedule,
-    shared_grant, spent, superseded, tickets,
+    placement, priority, refresh, refused_key, refused_token, removal, renewal, requester,
+    schedule, shared_grant, spent, superseded, tickets,
 };
 pub use stored::{encoding, legacy_causes, record, stored_changes, version};
 pub use values::{

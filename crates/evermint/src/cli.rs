@@ -374,7 +374,14 @@ async fn dispatch(cli: Cli) -> Result<ExitCode> {
         }
         _ => {
             let client = Box::pin(client.in_context(&given)).await?;
-            hints::set_target(client.target(&given));
+
+            // These two may call the replica of their settings instead.
+            if !matches!(
+                command,
+                TopCommand::Doctor(_) | TopCommand::SupportBundle(_)
+            ) {
+                hints::set_target(client.target(&given));
+            }
             let token_file = client.admin_token_file.as_deref();
             evermint_cli::personal::reserve_port(&client.gateway, token_file);
             client

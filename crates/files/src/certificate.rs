@@ -60,6 +60,14 @@ pub fn validity(der: &[u8]) -> Option<std::ops::Range<i64>> {
     Some(parsed.validity().not_before.timestamp()..parsed.validity().not_after.timestamp())
 }
 
+/// Whether `certificate` names `authority` as its issuer. The signature is not checked.
+pub fn names_issuer(certificate: &[u8], authority: &[u8]) -> bool {
+    matches!(
+        (parse_x509_certificate(certificate), parse_x509_certificate(authority)),
+        (Ok((_, issued)), Ok((_, authority))) if issued.issuer() == authority.subject()
+    )
+}
+
 /// A limit of a [`validity`] in RFC 3339, for messages.
 pub fn validity_date(seconds: i64) -> String {
     let Ok(time) = x509_parser::time::ASN1Time::from_timestamp(seconds) else {

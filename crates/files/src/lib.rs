@@ -26,7 +26,8 @@ mod text;
 
 pub use atomic::{Placement, put_in_place, sync_directory_of, write_atomically};
 pub use certificate::{
-    certificates, certificates_pem, is_ca, leaf_first, system_authorities, validity, validity_date,
+    certificates, certificates_pem, is_ca, leaf_first, names_issuer, system_authorities, validity,
+    validity_date,
 };
 pub use container::binary_as_pem;
 pub use listed_servers::ListedServers;

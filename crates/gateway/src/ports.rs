@@ -8,6 +8,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use evermint_core::attachment::Narrowing;
 use evermint_core::audit::Origin;
+use evermint_core::command::RemoveReplica;
 use evermint_core::credential::RefreshConfig;
 use evermint_core::field::FieldError;
 use evermint_core::id::{CredentialId, Name, Position, ReplicaId, SessionId, TicketId, Workspace};
@@ -164,7 +165,7 @@ pub trait ClusterControl: Send + Sync + 'static {
     async fn remove_replica(
         &self,
         by: Option<Origin>,
-        replica: ReplicaId,
+        removal: RemoveReplica,
     ) -> Result<bool, ControlError>;
 
     /// Makes these replicas the voters, for the caller `by`. Without any, the leader chooses them.
@@ -192,6 +193,11 @@ pub trait ClusterControl: Send + Sync + 'static {
 
     /// Sets the function that answers such messages.
     fn answer_shares(&self, _handler: ShareHandler) {}
+
+    /// How long this replica keeps a scheduled backup.
+    fn backup_retention(&self) -> Duration {
+        Duration::ZERO
+    }
 
     /// Returns the bytes of a backup of `state`, in pieces.
     ///

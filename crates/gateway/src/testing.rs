@@ -112,15 +112,15 @@ impl ClusterControl for FakeCluster {
     async fn remove_replica(
         &self,
         by: Option<Origin>,
-        replica: ReplicaId,
+        removal: RemoveReplica,
     ) -> Result<bool, ControlError> {
-        if replica == self.identity().0 {
+        if removal.replica == self.identity().0 {
             return Err(ControlError::Refused(
                 "the last voter cannot be removed".to_owned(),
             ));
         }
         let outcome: Outcome = self
-            .propose_for(by, Command::RemoveReplica(RemoveReplica { replica }))
+            .propose_for(by, Command::RemoveReplica(removal))
             .await?
             .outcome;
         Ok(outcome == Ok(Done::Changed(true)))

@@ -147,6 +147,27 @@ async fn create_missing(replica: &ReplicaDirectory, settings: &Settings) -> Resu
     let kek = replica.kek_file();
     let has_data = !Node::is_new(&settings.data_dir);
 
+    if !has_data && let Err(error) = new_cluster::refuse_second_cluster(settings).await {
+        let (backups, data) = (settings.backup_path(), settings.data_dir.display());
+        let restore = match replica.settings_file() {
+            file if file.exists() => suggest!("cluster restore --config {}", file.display()),
+            _ => suggest!(
+                "cluster restore {} --kek-file {} --data-dir {}",
+                backups.display(),
+                kek.display(),
+                data
+            ),
+        };
+        return Err(advised(
+            error.to_string(),
+            format!("restore it with {restore}, or move the backups away to start empty"),
+        ));
+    }
+    DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(replica.backups_dir())?;
+
     match (kek.exists(), has_data) {
         (true, true) => {}
         (true, false) => note(&format!(
@@ -160,8 +181,9 @@ async fn create_missing(replica: &ReplicaDirectory, settings: &Settings) -> Resu
                     kek.display()
                 ),
                 format!(
-                    "restore the key from your copy, or move {} away to start empty",
-                    settings.data_dir.display()
+                    "restore the key from your copy, or move {} and {} away to start empty",
+                    settings.data_dir.display(),
+                    settings.backup_path().display()
                 ),
             ));
         }

@@ -15,9 +15,8 @@ use evermint_core::suggest;
 use evermint_files::{Placement, write_atomically};
 use evermint_process::exit::usage;
 use evermint_server::serve::ServeArgs;
-use evermint_server::settings::{Layer, NAMES, Settings};
+use evermint_server::settings::{Layer, NAMES, Settings, file as settings_file, is_path};
 use toml::{Table, Value};
-use toml_edit::DocumentMut;
 
 /// Options that would make it something other than the single local replica in `~/.evermint`.
 #[rustfmt::skip]
@@ -34,10 +33,6 @@ const COMMON: [&str; 5] = [
     "issuers_allow_endpoints",
     "issuers_host_identity",
 ];
-
-/// How the names of settings that hold paths end. These are saved as absolute paths, because the
-/// replica runs in another directory than `up`.
-const PATH_SUFFIXES: [&str; 7] = ["_ca", "_cert", "_dir", "_dirs", "_file", "_files", "_key"];
 
 /// Shows the most common options of `serve` in the help of `up`.
 pub fn adjust_help(arg: clap::Arg) -> clap::Arg {
@@ -97,6 +92,9 @@ pub fn effective_settings(args: ServeArgs) -> Result<Settings> {
 fn with_fixed(replica: &ReplicaDirectory, settings: Settings) -> Settings {
     Settings {
         data_dir: replica.data_dir(),
+        backup_directory: settings
+            .backup_directory
+            .or_else(|| Some(replica.backups_dir())),
         exec_commands_dir: Some(replica.commands_dir()),
         kek_file: Some(replica.kek_file()),
         kek_command: Vec::new(),
@@ -165,10 +163,9 @@ impl SettingsChange {
             read => read.with_context(|| format!("cannot read {}", file.display()))?,
         };
         let saved = Table::try_from(Settings::from_toml(&before)?)?;
-        let mut document: DocumentMut = before.parse()?;
+        let mut changes = Table::new();
 
         let mut values = Table::try_from(wanted)?;
-        let mut has_new_options = false;
         let options: Vec<_> = NAMES
             .iter()
             .filter(|name| given.is_flag(name))
@@ -178,14 +175,15 @@ impl SettingsChange {
             let Some(value) = values.get_mut(name) else {
                 continue;
             };
-            if PATH_SUFFIXES.iter().any(|suffix| name.ends_with(suffix)) {
+            // The replica runs in another directory than `up`.
+            if is_path(name) {
                 make_absolute(value)?;
             }
             if saved.get(name) != Some(&*value) {
-                set(&mut document, name, value)?;
-                has_new_options = true;
+                changes.insert(name.clone(), value.clone());
             }
         }
+        let has_new_options = !changes.is_empty();
 
         // A replica that used to be started with `serve` keeps its port, which other programs may
         // have stored.
@@ -203,14 +201,17 @@ impl SettingsChange {
                 .parse()
                 .is_ok_and(|address| wanted.api_listen != address)
             {
-                set(&mut document, "api_listen", &Value::String(address))?;
+                changes.insert("api_listen".to_owned(), Value::String(address));
             }
         }
 
+        let changes = changes
+            .iter()
+            .map(|(name, value)| (name.as_str(), Some(value)));
         Ok(Self {
             file,
+            after: settings_file::edited(&before, changes)?,
             before,
-            after: document.to_string(),
             has_new_options,
             options,
         })
@@ -235,22 +236,6 @@ impl SettingsChange {
         }
         replace(&self.file, &self.before)
     }
-}
-
-/// Changes a setting where the file has it: `api_listen` can also be `listen` under `[api]`.
-fn set(document: &mut DocumentMut, name: &str, value: &Value) -> Result<()> {
-    let item = toml_edit::Item::Value(value.to_string().parse()?);
-    match name.split_once('_') {
-        Some((section, key))
-            if document
-                .get(section)
-                .is_some_and(|section| section.get(key).is_some()) =>
-        {
-            document[section][key] = item;
-        }
-        _ => document[name] = item,
-    }
-    Ok(())
 }
 
 fn make_absolute(value: &mut Value) -> Result<()> {

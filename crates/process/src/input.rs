@@ -1,10 +1,13 @@
 //! Reads the files that options and settings name. Each error is a usage error that names the file.
 
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::Result;
-use evermint_files::{CERTIFICATES_MAX, Problem, TEXT_MAX, certificates_pem, leaf_first, shown};
+use evermint_files::{
+    CERTIFICATES_MAX, Problem, TEXT_MAX, certificates_pem, leaf_first, names_issuer, shown,
+    validity,
+};
 use rustls::pki_types::CertificateDer;
 
 use crate::exit::usage;
@@ -24,6 +27,20 @@ pub fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>> {
 /// returned, such as a private key.
 pub fn bundle(path: &Path) -> Result<String> {
     Ok(certificates_pem(&leaf_first(certificates(path)?, None)))
+}
+
+/// The file `ca.crt` beside a certificate, as `cluster prepare` and cert-manager write it, and the
+/// certificate's CA in it. No setting names the API's CA, because a replica does not need it.
+pub fn authority_beside(certificate: &Path) -> Option<(PathBuf, CertificateDer<'static>)> {
+    let file = certificate.with_file_name("ca.crt");
+    let (chain, mut authorities) = (certificates(certificate).ok()?, certificates(&file).ok()?);
+    authorities.retain(|authority| chain.iter().any(|der| names_issuer(der, authority)));
+
+    // While a CA is being renewed, the file also has the old one.
+    let latest = authorities
+        .into_iter()
+        .max_by_key(|der| validity(der).map(|valid| valid.end))?;
+    Some((file, latest))
 }
 
 /// Reads public keys, and returns each in PEM.

@@ -56,6 +56,8 @@ pub struct BootstrapConfig {
     /// first. The one with the smallest peer address then starts the cluster, and the others join
     /// it. With `None`, this replica starts a cluster only after [`init`](crate::init).
     pub expect: Option<usize>,
+    /// Whether this replica knows of an earlier cluster, so that neither it nor a peer starts one.
+    pub is_vetoed: bool,
     /// The settings of the cluster.
     pub settings: Settings,
     /// The id of the first data key.
@@ -174,6 +176,10 @@ impl Config {
     /// Number of replicas that start a cluster together; `None` if this one does not take part.
     pub(crate) fn expect(&self) -> Option<usize> {
         self.bootstrap.as_ref()?.expect
+    }
+
+    pub(crate) fn vetoes_bootstrap(&self) -> bool {
+        self.bootstrap.as_ref().is_some_and(|b| b.is_vetoed)
     }
 
     /// Checks that the settings are consistent.

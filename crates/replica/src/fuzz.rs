@@ -137,7 +137,7 @@ fn fuzz_a_snapshot_is_put_together_as_it_was_or_refused() {
         };
         let mut assembly = Assembly::default();
         let added = assembly.add(chunk);
-        if let Ok(whole) = added.and_then(|()| assembly.finish(trailer)) {
+        if let Ok(whole) = added.and_then(|()| assembly.finish(&trailer)) {
             assert_eq!(whole.0, state);
         }
     });

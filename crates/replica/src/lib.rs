@@ -41,7 +41,7 @@ pub use evermint_protocol::voters::VoterHealth;
 pub use metrics::Metrics;
 pub use network::peer_status::{BackupStatus, ReplicaStatus};
 pub use node::Node;
-pub use restore::backup::{BackupError, backup, check_backup, read_backup};
+pub use restore::backup::{BackupError, BackupSource, backup, check_backup, read_backup};
 pub use restore::migration::{Migrated, migrate};
 pub use restore::new_cluster::{Recovered, Survivor, init, restore};
 pub use status::{LogStatus, RaftRole, Status};

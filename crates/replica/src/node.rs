@@ -386,33 +386,46 @@ impl Node {
     /// vote. Its id is never used again; to join again, it needs an empty data directory.
     ///
     /// # Errors
-    /// [`Error::Refused`] if there is no such replica, [`Error::Config`] if it is the last one,
+    /// [`Error::Refused`] if there is no such replica or a condition of `removal` fails,
+    /// [`Error::Config`] if it is the last one,
     /// [`Error::NoMajority`] if too few of the others answer, [`Error::Propose`] if no leader does,
     /// [`Error::StillMints`] if its mints take longer, and [`Error::StillVotes`] if the replica was
     /// removed, but its vote is still needed.
     pub async fn remove_replica(
         &self,
         by: Option<Origin>,
-        replica: ReplicaId,
+        removal: RemoveReplica,
     ) -> Result<(), Error> {
-        self.check_removal(replica)?;
-        drain::run(&self.0.local, by.clone(), replica).await?;
-        self.remove_drained(by, replica).await
+        // The running mints may still finish, so the grants are checked after the drain.
+        self.check_removal(&RemoveReplica {
+            keeps_grants: false,
+            ..removal
+        })?;
+        drain::run(&self.0.local, by.clone(), removal.replica).await?;
+        self.remove_drained(by, removal).await
     }
 
-    fn check_removal(&self, replica: ReplicaId) -> Result<(), Error> {
+    fn check_removal(&self, removal: &RemoveReplica) -> Result<(), Error> {
         let state = self.state();
-        if state.replicas.len() == 1 && state.replicas.contains_key(&replica) {
+        if state.replicas.len() == 1 && state.replicas.contains_key(&removal.replica) {
             let problem = "the last replica of a cluster cannot be removed";
             return Err(Error::Config(problem.to_owned()));
         }
-        members::may_remove(&self.0.local, replica)
+        members::may_remove(&self.0.local, removal.replica)?;
+        Ok(evermint_core::removal::check(&state, removal)?)
     }
 
-    async fn remove_drained(&self, by: Option<Origin>, replica: ReplicaId) -> Result<(), Error> {
-        let local = &self.0.local;
-        self.check_removal(replica)?;
-        let command = Command::RemoveReplica(RemoveReplica { replica });
+    async fn remove_drained(
+        &self,
+        by: Option<Origin>,
+        mut removal: RemoveReplica,
+    ) -> Result<(), Error> {
+        let (local, replica) = (&self.0.local, removal.replica);
+        self.check_removal(&removal)?;
+        if !self.state().has(Feature::Custody) {
+            removal = RemoveReplica::unconditional(replica);
+        }
+        let command = Command::RemoveReplica(removal);
         match self.propose_for(by, command).await?.outcome {
             Ok(Done::Changed(false)) if !members::votes(local, replica) => {
                 return Err(Refusal::NotFound(Kind::Replica).into());
@@ -461,10 +474,13 @@ impl Node {
     /// As [`remove_replica`](Self::remove_replica). The data directory is still needed then.
     pub async fn leave(&self) -> Result<(), Error> {
         let local = &self.0.local;
-        let me = local.me.replica;
+        let me = RemoveReplica {
+            keeps_grants: true,
+            ..RemoveReplica::unconditional(local.me.replica)
+        };
         // A newly elected leader does not know yet which standbys can take over.
         let deadline = Instant::now() + local.timing.stable_after + local.timing.propose;
-        while let Err(error) = self.remove_drained(None, me).await {
+        while let Err(error) = self.remove_drained(None, me.clone()).await {
             if !matches!(error, Error::NoMajority { .. }) || Instant::now() > deadline {
                 return Err(error);
             }

@@ -5,7 +5,7 @@
 //!
 //! `docs/concepts/README.md` defines the product's terms.
 
-mod backups;
+pub mod backups;
 pub mod key_file;
 mod monitor;
 pub mod new_cluster;

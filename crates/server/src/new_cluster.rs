@@ -6,26 +6,26 @@
 //! directory.
 
 use std::fs::{self, File};
-use std::io::BufReader;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use anyhow::{Context, Result};
 use evermint_core::apply::Restarted;
-use evermint_core::state::State;
+use evermint_files::{Placement, write_atomically};
 use evermint_process::exit::{advised, usage};
+use evermint_process::stdio::note;
 use evermint_replica::{Error, Migrated, Node, Recovered, Survivor};
-use evermint_seal::Keyring;
 
-use crate::settings::Settings;
+use crate::backups::search::{Located, earlier_cluster};
+use crate::settings::{Settings, file};
 use crate::wire::{JOURNAL, config, explain, keys};
 
 /// Creates the configured data directory as a new, empty cluster.
 ///
 /// # Errors
-/// Errors of the directory.
+/// Errors of the directory, and of [`refuse_second_cluster`].
 pub async fn init(settings: &Settings) -> Result<()> {
     if Node::is_new(&settings.data_dir) {
+        refuse_second_cluster(settings).await?;
         evermint_actors::Journal::create(&settings.data_dir.join(JOURNAL))?;
     }
     evermint_replica::init(&settings.data_dir)
@@ -33,24 +33,18 @@ pub async fn init(settings: &Settings) -> Result<()> {
         .map_err(|error| explain(error, settings))
 }
 
-/// Reads a whole backup, and loads its data keys into `keyring`. Writes nothing.
+/// Keeps an empty cluster from taking the place of a lost one.
 ///
 /// # Errors
-/// If the backup is damaged, or if a key-encryption key is missing for the file or for the secrets
-/// in it.
-pub async fn read_backup(path: &Path, keyring: &Arc<Keyring>) -> Result<State> {
-    let file = File::open(path).with_context(|| format!("cannot open {}", path.display()))?;
-    let keyring = Arc::clone(keyring);
-    let reading = tokio::task::spawn_blocking(move || -> Result<State> {
-        let state = evermint_replica::read_backup(BufReader::new(file), &keyring)?;
-
-        // While the key-encryption key is being replaced, the secrets can need a different one than
-        // the file itself.
-        keyring.follow(&state)?;
-        Ok(state)
-    });
-    let read = reading.await?;
-    read.with_context(|| format!("cannot read {}", path.display()))
+/// If the places of the `settings` have backups.
+pub async fn refuse_second_cluster(settings: &Settings) -> Result<()> {
+    match earlier_cluster(settings, |problem| note(&format!("warning: {problem}"))).await {
+        Some(found) => Err(advised(
+            format!("no cluster was created, because {found}"),
+            "restore that cluster (docs/guides/operations.md); to start empty, move its backups away, or choose another place for backups",
+        )),
+        None => Ok(()),
+    }
 }
 
 /// Creates the configured data directory as a new cluster with the state of a backup. Writes
@@ -58,15 +52,35 @@ pub async fn read_backup(path: &Path, keyring: &Arc<Keyring>) -> Result<State> {
 ///
 /// # Errors
 /// Errors of the backup, the key or the directory.
-pub async fn restore(settings: &Settings, backup: &Path) -> Result<Restarted> {
+pub async fn restore(settings: &Settings, backup: &Located) -> Result<Restarted> {
     let keyring = keys::keyring(settings).await?;
     let node = config::node(settings, &keyring, settings.api_listen)?;
-    let state = read_backup(backup, &keyring).await?;
+    let (state, shared) = backup.read(&keyring).await?;
 
     create_journal(settings)?;
-    evermint_replica::restore(&node, state)
-        .await
-        .map_err(|error| explain(error, settings))
+    let restored = evermint_replica::restore(&node, state).await;
+    let restarted = restored.map_err(|error| explain(error, settings))?;
+    if let Some(shared) = shared {
+        report_missing_settings(settings, &shared)?;
+    }
+    Ok(restarted)
+}
+
+/// Saves the settings of a backup in the data directory, if the given `settings` differ from them.
+/// Their values may be secret.
+fn report_missing_settings(settings: &Settings, shared: &str) -> Result<()> {
+    let (given, mut missing) = (file::flat(&settings.shared_text()?)?, file::flat(shared)?);
+    missing.retain(|name, value| given.get(name) != Some(value));
+    if !missing.is_empty() {
+        let path = settings.data_dir.join("settings-of-backup.toml");
+        write_atomically(&path, shared.as_bytes(), 0o600, Placement::Durable)?;
+        note(&format!(
+            "the replicas had other settings ({}); copy them from {}",
+            Vec::from_iter(missing.keys().map(String::as_str)).join(", "),
+            path.display()
+        ));
+    }
+    Ok(())
 }
 
 /// Creates the configured data directory as a new cluster from that of a remaining replica. Leaves

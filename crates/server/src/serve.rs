@@ -99,6 +99,11 @@ pub async fn run_with(
 
     let data_dir = settings.data_dir.display().to_string();
     let shutdown_delay = settings.shutdown_delay.get();
+
+    // A new replica waits for its peers, which may only be started after it.
+    if evermint_replica::Node::is_new(&settings.data_dir) {
+        tell_systemd_of_start();
+    }
     let starting = Box::pin(RunningReplica::start(settings));
     let mut replica = tokio::select! {
         started = starting => started?,
@@ -116,6 +121,7 @@ pub async fn run_with(
         "replica started"
     );
     listening(&replica)?;
+    tell_systemd_of_start();
 
     let failure = tokio::select! {
         failure = replica.failed() => Some(failure),
@@ -150,6 +156,14 @@ pub async fn run_with(
         ),
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Ends the wait of a unit with `Type=notify`. It does not wait for a majority, which would block the
+/// boot of the first host after an outage.
+fn tell_systemd_of_start() {
+    if let Err(error) = sd_notify::notify(&[sd_notify::NotifyState::Ready]) {
+        tracing::warn!(%error, "cannot tell systemd that the replica has started");
+    }
 }
 
 /// openraft logs each heartbeat at the level `info`, ten times a second. A filter has to name it to

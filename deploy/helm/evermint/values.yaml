@@ -39,31 +39,27 @@ persistence:
   storageClassName: ""
 
 backup:
-  # Each replica writes scheduled backups to a second volume. `[backup]` in `config` sets their interval and number.
-  # For a running release, follow the steps in docs/guides/kubernetes.md.
+  # Keeps each replica's backups on a second volume, instead of its data volume. `[backup]` in `config` sets their
+  # interval and number. For a running release, follow the steps in docs/guides/kubernetes.md.
   enabled: false
   size: 10Gi
   storageClassName: ""
   # One ReadWriteMany claim for all replicas, instead of one for each.
   existingClaim: ""
-  # Runs rclone beside each replica, to copy its backups to object storage. Nothing is deleted there.
+  # Each replica copies its backups to object storage, with rclone. Nothing is deleted there.
   objectStorage:
     # A destination in rclone's form, such as backups:BUCKET/evermint. Nothing is copied if it is empty.
     remote: ""
     # Secret with the file `rclone.conf`.
     secretName: evermint-rclone
-    # How often it looks for new backups.
-    every: 5m
-    # It needs `rclone`, `sh` and `sleep`.
+    # A container with `sh` and `cp` copies the program from this image, so it has to be statically linked.
     image: rclone/rclone:1.73.3
     resources:
       requests: { cpu: 10m, memory: 64Mi }
       limits: { memory: 256Mi }
-  # The name of a backup to restore. Needs `replicas: 1`. A replica that has data ignores it, unless
-  # `recovery.keepDataAs` is set.
+  # The name of a backup to restore, on the volume or in object storage, or "newest". Needs `replicas: 1`. A replica that
+  # has data ignores it, unless `recovery.keepDataAs` is set.
   restore: ""
-  # Where that backup is: "volume" or "objectStorage".
-  restoreFrom: volume
 
 # Replaces the cluster by a new one with one replica. Follow docs/guides/kubernetes.md, and reset these values afterwards.
 recovery:

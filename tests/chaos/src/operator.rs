@@ -301,7 +301,11 @@ async fn send(
         Call::RemoveReplica { id } => {
             use evermint_proto::v1::RemoveReplicaRequest;
             use evermint_proto::v1::cluster_client::ClusterClient;
-            let request = RemoveReplicaRequest { replica: id };
+            let request = RemoveReplicaRequest {
+                replica: id,
+                allow_single_voter: true,
+                give_up_grants: true,
+            };
             let mut cluster = ClusterClient::new(channel);
             cluster.remove_replica(request).await?;
             0

@@ -21,6 +21,7 @@ useradd --create-home --no-user-group --password '*' operator
 echo 'operator ALL=(ALL) NOPASSWD: ALL' > /etc/sudoers.d/operator
 install -D -m 644 /shared/ssh-key.pub /home/operator/.ssh/authorized_keys
 cp /shared/mock-ca.crt /etc/
+ln -s /shared/rclone /usr/bin/
 """
 
 
@@ -31,7 +32,7 @@ class Hosts:
         names = "".join(f"{address} {host}\n" for host, address in ADDRESSES.items())
         (directory / "hosts").write_text(f"127.0.0.1 localhost\n{names}")
         shell.run("""mount --bind hosts /etc/hosts; mkdir bin shared; ln -s ../archive/bin/evermint bin/
-            ssh-keygen -q -t ed25519 -N '' -f ssh-key; cp ssh-key.pub mock-ca.crt shared
+            ssh-keygen -q -t ed25519 -N '' -f ssh-key; cp ssh-key.pub mock-ca.crt "$(command -v rclone)" shared
             podman network create --disable-dns --subnet 10.247.0.0/24 prepared""")
 
         # OpenSSH ignores $HOME.

@@ -11,6 +11,7 @@ import re
 import shlex
 import ssl
 import threading
+import time
 
 import pytest
 import workload
@@ -25,13 +26,12 @@ SECRETS, INSTALL, STATUS = blocks(PAGE, section="Install the chart")
 START_UPLOADS, LIST_BUCKET = blocks(PAGE, section="Copy backups to object storage")
 GROW, *SHRINK = blocks(PAGE, section="Change the number of replicas")
 (REPLACE_NODE,) = blocks(PAGE, section="Replace a lost node")
-FROM_VOLUME, FROM_BUCKET, FROM_FILE, RESTORE = blocks(PAGE, section="Restore a backup")
+NEWEST, FROM_FILE, RESTORE = blocks(PAGE, section="Restore a backup")
 CHOOSE_SURVIVOR, RECOVER = blocks(PAGE, section="Recover after the majority is lost")
 CHECK, DELETE_VOLUMES, RETURN, DELETE_OLD_DATA = blocks(PAGE, section="Finish a recovery")
 (CANCEL,) = blocks(PAGE, section="Cancel a failed recovery")
 (DIAGNOSE,) = blocks(PAGE, section="Find the cause of a problem")
 
-EXAMPLE_BACKUP = "evermint-1-20260131T030000Z-3f9a1c2e.backup"
 RCLONE = "rclone --config rclone.conf"
 GRANTS = ["first", "second", "third"]
 TOKEN_SECONDS = 40
@@ -98,7 +98,6 @@ class Release:
         """
         values = {
             "config": config,
-            "backup": {"objectStorage": {"every": "10s"}},
             "extraVolumes": [{"name": "issuer", "configMap": {"name": "issuer"}}],
             "extraVolumeMounts": [{"name": "issuer", "mountPath": "/etc/issuer"}],
         }
@@ -188,6 +187,7 @@ class Release:
         for commands in (CHECK, DELETE_VOLUMES, DELETE_VOLUMES, RETURN, f"pod={pod}\n{DELETE_OLD_DATA}"):
             self.shell.run(commands)
         self.settle()
+        self.evermint("access resume --all")
         self.log_in_again()
 
     def fail_to_restore(self, choice):
@@ -244,6 +244,10 @@ def test_a_block_that_is_pasted_alone_destroys_nothing(release, uninterrupted):
         release.kubernetes.write("pasted", block)
         release.shell.call("setsid --wait bash --norc -i < pasted")
         assert release.shell.run(state) == before, block
+
+
+def test_a_release_has_backups_without_a_second_volume(release):
+    wait_for("a backup", lambda: release.shell.works("kubectl exec evermint-0 -- evermint cluster restore --dry-run"))
 
 
 def test_backups_are_turned_on_for_a_running_release(release, uninterrupted):
@@ -340,7 +344,7 @@ def test_a_truncated_backup_and_a_wrong_key_lose_nothing(release):
 
     set_key = "kubectl create secret generic evermint --from-file=kek={} --from-file=evermint-secrets/admin-token"
     shell.run(f"evermint keygen --out wrong; kubectl delete secret evermint; {set_key.format('wrong')}")
-    assert "was wrapped with KEK" in release.fail_to_restore(FROM_VOLUME.replace(EXAMPLE_BACKUP, backup))
+    assert "was wrapped with KEK" in release.fail_to_restore(NEWEST.replace("newest", backup))
 
     # With the right key, the pod's next attempt would succeed.
     shell.run(CANCEL)
@@ -381,28 +385,25 @@ def test_object_storage_restores_the_cluster_after_all_pods_and_volumes_are_dele
     wait_for("the upload", lambda: backup in release.in_bucket())
     release.shell.run("kubectl delete statefulset evermint --cascade=foreground; kubectl delete pvc --all")
 
-    release.shell.run(FROM_BUCKET.replace(EXAMPLE_BACKUP, backup) + RESTORE)
+    release.shell.run(NEWEST + RESTORE)
     release.finish_recovery()
     assert release.providers() == providers
 
 
-def test_a_cluster_that_starts_empty_reports_the_lost_one_and_is_restored_from_its_backups(release):
+def test_empty_volumes_start_no_cluster_beside_the_backups_which_restore_the_lost_one(release):
     release.turn_on_backups()
     providers = release.providers()
     release.next_backup()
     release.shell.run("""kubectl scale statefulset evermint --replicas 0
         kubectl delete pvc data-evermint-0 data-evermint-1 data-evermint-2
         kubectl scale statefulset evermint --replicas 3""")
-    release.settle()
-    assert release.providers() == set()
+    for n in range(3):
+        logs = f"kubectl logs evermint-{n} -c evermint"
+        wait_for("the refusal", lambda logs=logs: "but starts none" in release.shell.call(logs).stdout)
+    time.sleep(10)
+    assert release.status()["replicas"] == []
 
-    def newest_of_the_lost_cluster():
-        own = "--gateway https://evermint-0.evermint-peers.default.svc:7443"
-        findings = release.shell.call(f"kubectl exec evermint-0 -- evermint doctor {own}").stdout
-        return re.search(r"started empty.* the newest is (\S+)", findings)
-
-    backup = wait_for("the finding", newest_of_the_lost_cluster)[1]
-    release.shell.run(FROM_VOLUME.replace(EXAMPLE_BACKUP, backup) + RESTORE)
+    release.shell.run(NEWEST + RESTORE)
     release.finish_recovery()
     assert release.providers() == providers
     release.evermint("doctor")

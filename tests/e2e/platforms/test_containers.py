@@ -19,7 +19,7 @@ from support import ROOT, Shell, blocks, wait_for
 PAGE = "run-a-cluster.md"
 INSTALL, CREATE_TOKEN, GIVE_TOKEN = blocks(PAGE, section="Install hosts by hand")
 (CERTIFICATES,) = blocks(PAGE, section="Certificates for the API")
-RESTORE, _ = blocks("operations.md", section="Restore the services from a backup")
+_, RESTORE = blocks("operations.md", section="Restore the services from a backup")
 (RECOVER,) = blocks("operations.md", section="Recover the services from a survivor")
 (REPLACE_KEY,) = blocks("operations.md", section="Give the services a new key")
 ADDRESSES = {"a": "10.246.0.11", "b": "10.246.0.12", "c": "10.246.0.13"}
@@ -269,7 +269,7 @@ def test_the_cluster_survives_a_reboot_of_all_hosts(hosts):
 
 
 def test_a_wrong_key_is_reported_and_the_service_returns_by_itself_with_the_right_one(hosts):
-    hosts.run("c", "evermint keygen --out wrong; cat wrong > /etc/evermint/kek; systemctl restart evermint")
+    hosts.run("c", "evermint keygen --out wrong; cat wrong > /etc/evermint/kek; ! systemctl restart evermint")
     wait_for("six failures", lambda: int(hosts.run("c", "systemctl show --value --property NRestarts evermint")) > 5)
     assert "KEK" in hosts.run("c", "journalctl --unit evermint --lines 30")
 
@@ -293,6 +293,7 @@ def test_a_backup_restores_the_cluster_after_all_data_directories_are_deleted(ho
     hosts.run("a", RESTORE)
     hosts.join(then="systemctl start evermint")
     assert "reader" in hosts.evermint("client list")
+    hosts.evermint("access resume --all")
     hosts.evermint("provider update crm --credential refresh_token=new-login.0")
 
 
@@ -312,6 +313,7 @@ def test_a_survivor_recovers_the_cluster(hosts):
     hosts.run("a", RECOVER)
     hosts.join(then="systemctl start evermint")
     assert "reader" in hosts.evermint("client list")
+    hosts.evermint("access resume --all")
     hosts.evermint("provider update crm --credential refresh_token=after-recovery.0")
 
 

@@ -17,10 +17,11 @@ PAGE = "run-a-cluster.md"
 (SET_UP,) = blocks(PAGE, section="Start three replicas")
 (ADD,) = blocks(PAGE, section="Add, replace or remove a replica")
 AGENT, *_ = blocks("agent.md", section="The sandbox's own token")
-RESTORE, RESTORE_ON_A_NEW_HOST = blocks("operations.md", section="Restore the services from a backup")
+RESTORE, RESTORE_BY_HAND = blocks("operations.md", section="Restore the services from a backup")
 DIRECTORY = ".config/evermint/clusters/team"
 ALL = "https://a:7443,https://b:7443,https://c:7443"
 STATE = "cd /etc/evermint; sha256sum kek admin-token ca.crt evermint.toml /var/lib/evermint/data/identity"
+INIT = "evermint cluster init --config /etc/evermint/evermint.toml"
 TOKEN_SECONDS = 90
 
 
@@ -280,7 +281,7 @@ def test_a_new_host_names_each_cause_and_then_joins(cluster):
     cluster.copy(f"{DIRECTORY}/c", "d")
     assert "a replica already runs at https://c:7443" in cluster.refused_install("d", "c/install")
 
-    shell.run("evermint cluster prepare d")
+    shell.run("evermint cluster prepare --add d")
     cluster.copy(f"{DIRECTORY}/d", "d")
     hosts.run("d", r"rm /usr/local/bin/evermint; printf '\177ELF\2\1\1\0' > evermint")
     assert "does not run on this host" in cluster.refused_install("d", "d/install")
@@ -290,6 +291,7 @@ def test_a_new_host_names_each_cause_and_then_joins(cluster):
     cluster.copy(f"{DIRECTORY}/d", "d")
     hosts.run("d", "openssl rand -hex 32 > d/admin-token")
     assert "refuses the admin token" in cluster.refused_install("d", "d/install")
+    assert not {"kek", "admin-token", "api.key"} & set(hosts.run("d", "ls c d").split())
     assert not cluster.is_installed("d")
 
     cluster.copy(f"{DIRECTORY}/d", "d")
@@ -354,12 +356,13 @@ def test_a_backup_restores_the_cluster(cluster, lost):
     if lost == "disks":
         for host in "abc":
             hosts.run(host, "systemctl stop evermint; rm -r /var/lib/evermint/data")
+        assert "backups of an earlier cluster" in hosts.run("a", f"! {INIT} 2>&1")
+        cluster.paste("scp evermint.backup a:")
+        hosts.run("a", RESTORE_BY_HAND)
+        cluster.paste("ssh b sudo sh b/install; ssh c sudo sh c/install")
     else:
         for host in "abc":
             hosts.start_empty(host)
-        cluster.paste("\n".join(SET_UP.splitlines()[:4]))
-    cluster.paste("scp evermint.backup a:")
-    hosts.run("a", RESTORE if lost == "disks" else RESTORE_ON_A_NEW_HOST)
-    cluster.paste("ssh b sudo sh b/install; ssh c sudo sh c/install")
+        cluster.paste(RESTORE.replace("--restore", "--restore evermint.backup"))
 
     shell.run(f"evermint provider update crm --credential refresh_token=after-{lost}.0")

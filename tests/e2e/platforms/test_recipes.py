@@ -88,8 +88,7 @@ def test_a_wrong_key_leaves_the_volume_unchanged(shell, values):
         ("replicas=1,recovery.keepDataAs=before", "need backup.restore or"),
         ("replicas=1,recovery.survivor=true,recovery.keepDataAs=data", "keepDataAs"),
         ("recovery.pod=1", "need backup.restore or"),
-        ("backup.objectStorage.remote=s3:bucket", "backup.enabled"),
-        ("replicas=1,backup.enabled=true,backup.restore=a,backup.restoreFrom=objectStorage", "objectStorage.remote"),
+        ("backup.objectStorage.remote=s3:secret=a:bucket", "remote"),
     ],
 )
 def test_values_that_do_not_fit_together_are_refused(shell, values, problem):

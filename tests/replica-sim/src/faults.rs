@@ -382,7 +382,15 @@ impl World {
             && let Some(process) = &machine.process
         {
             note(format!("an operator removes replica {replica}"));
-            process.call(|node| async move { drop(node.remove_replica(None, replica).await) });
+            process.call(|node| async move {
+                drop(
+                    node.remove_replica(
+                        None,
+                        evermint_core::command::RemoveReplica::unconditional(replica),
+                    )
+                    .await,
+                )
+            });
         }
     }
 

@@ -228,6 +228,7 @@ fn config(host: &'static Host, deployment: &Deployment) -> Config {
         },
         data_key: DataKeyId(1),
         wrapped: keyring.first_data_key().unwrap(),
+        is_vetoed: false,
     };
     let timing = RaftTiming {
         heartbeat: Duration::from_millis(250),

@@ -365,7 +365,7 @@ impl World {
             (Command::RaiseFeatureLevel(RaiseFeatureLevel { level }), Ok(_)) => {
                 self.check_level(level)
             }
-            (Command::RemoveReplica(RemoveReplica { replica }), Ok(_)) => self.removed(replica),
+            (Command::RemoveReplica(RemoveReplica { replica, .. }), Ok(_)) => self.removed(replica),
             (
                 Command::Bootstrap(Bootstrap { installation, .. })
                 | Command::RegisterReplica(RegisterReplica { installation, .. }),

@@ -7,8 +7,9 @@ use std::time::Duration;
 use evermint_core::command::{Command, DrainReplica, Proposal, RaiseFeatureLevel, RemoveReplica};
 use evermint_core::doubt::answers_owed;
 use evermint_core::id::{InstallationId, ReplicaId, RequestId};
+use evermint_core::state::State;
 use evermint_core::time::MonoMs;
-use evermint_core::version::{FEATURE_LEVEL, LEVEL_3};
+use evermint_core::version::{FEATURE_LEVEL, Feature, LEVEL_3};
 use evermint_protocol::membership::{Membership, MembershipStep, next_feature_level, next_step};
 use evermint_protocol::voters::{
     Contact, Observer, RegisteredReplicas, VOTERS_MAX, VoterHealth, check_removal, majority,
@@ -228,7 +229,10 @@ impl World {
             Some(MembershipStep::RemoveReplica(replica)) => {
                 self.coverage
                     .note("replicas replaced after the loss of a disk");
-                self.command(slot, Command::RemoveReplica(RemoveReplica { replica }));
+                self.command(
+                    slot,
+                    Command::RemoveReplica(RemoveReplica::unconditional(replica)),
+                );
             }
         }
     }
@@ -305,10 +309,7 @@ impl World {
             let has_ticket = tickets.into_iter().any(|ticket| ticket.owner == id);
             let mints = has_ticket || !replica.journal.is_empty();
             if !mints && !has_shards && self.may_remove(id) {
-                self.perform(
-                    vec![Command::RemoveReplica(RemoveReplica { replica: id })],
-                    1,
-                );
+                self.perform(vec![removal(state, id)], 1);
             }
             return;
         }
@@ -365,7 +366,7 @@ impl World {
         } else if self.removing != Some(replica) || u64::from(checks) * LEAVE_CHECK > DRAIN / 2 {
             return;
         } else if is_drained && self.may_remove(replica) {
-            return self.perform(vec![Command::RemoveReplica(RemoveReplica { replica })], 1);
+            return self.perform(vec![removal(state, replica)], 1);
         }
         let checks = checks + 1;
         let again = Global::Fault(Fault::Remove { slot, checks });
@@ -421,4 +422,12 @@ impl World {
             && membership.nodes.len() == self.replicas.len();
         (!is_settled).then(|| format!("{expected} replicas should vote: {membership:?}"))
     }
+}
+
+/// The command with which a replica leaves, or an operator removes it.
+fn removal(state: &State, replica: ReplicaId) -> Command {
+    Command::RemoveReplica(RemoveReplica {
+        keeps_grants: state.has(Feature::Custody),
+        ..RemoveReplica::unconditional(replica)
+    })
 }

@@ -146,7 +146,7 @@ impl World {
 
     /// G13: no command loses a refresh token that came from the issuer and that the issuer accepts.
     pub(crate) fn check_grants_kept(&mut self, before: &State, after: &State, command: &Command) {
-        if let Command::RemoveReplica(RemoveReplica { replica }) = command
+        if let Command::RemoveReplica(RemoveReplica { replica, .. }) = command
             && before.is_draining(*replica, after.meta.clock)
             && self.removing == Some(*replica)
         {

@@ -349,22 +349,16 @@ pub(super) fn explained(error: Error) -> anyhow::Error {
         Error::State { .. } => {
             "give another directory with --state-dir, or remove the damaged file"
         }
-        // No replica has refused the sandbox, so nothing points to its token.
-        Error::NotReady { .. } => return anyhow::anyhow!("{error}"),
-        // A suspended sandbox needs no new token, and its message names the remedy.
-        Error::Refused(refusal) if refusal.message.contains("; an admin can ") => {
-            return anyhow::anyhow!("{error}");
+        Error::Refused(refusal)
+            if matches!(
+                refusal.reason.as_deref().and_then(Reason::parse),
+                Some(Reason::TokenExpired | Reason::TokenRevoked | Reason::TokenUnknown)
+            ) && !refusal.message.contains("; an admin can ") =>
+        {
+            &format!("get a new token with {}", hint!("sandbox token SANDBOX"))
         }
-        Error::Refused(refusal) => &match refusal.reason.as_deref().and_then(Reason::parse) {
-            Some(Reason::TokenExpired | Reason::TokenRevoked | Reason::TokenUnknown) => {
-                format!("get a new token with {}", hint!("sandbox token SANDBOX"))
-            }
-            _ => format!(
-                "check that the sandbox is registered ({}), and its token is valid ({})",
-                hint!("sandbox list"),
-                hint!("sandbox token SANDBOX")
-            ),
-        },
+        // Nothing points to the sandbox's token.
+        Error::NotReady { .. } | Error::Refused(_) => return anyhow::anyhow!("{error}"),
         Error::Command { command, source } => match remedy_for_command(command, source) {
             Some(remedy) => remedy,
             // Its text has the cause already.

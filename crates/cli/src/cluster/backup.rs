@@ -1,24 +1,27 @@
 //! `evermint cluster backup`: streams an encrypted backup from a replica to a file or to standard
 //! output.
 
+use std::fs::File;
 use std::io::{self, IsTerminal, Write};
-use std::path::PathBuf;
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use clap::Args;
 use evermint_process::exit::usage;
+use evermint_process::stdio::note;
 use evermint_proto::v1;
 use evermint_proto::v1::cluster_client::ClusterClient;
 use serde_json::json;
 use tonic::Streaming;
 
 use crate::common::context::ClientContext;
-use crate::common::output_file::{Content, OutputFile};
+use crate::common::output_file::{Content, OutputFile, is_backup};
 
 #[derive(Args, Debug)]
 pub struct BackupArgs {
     /// File to write, readable by its owner only. An existing file is replaced, unless it holds a
-    /// key or settings. Without it, the backup is written to standard output.
+    /// key or settings. A backup of another cluster is renamed. Without it, the backup is written to standard output.
     #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
 }
@@ -53,12 +56,39 @@ pub async fn backup(args: BackupArgs, client: &ClientContext) -> Result<()> {
     let bytes = copy(chunks, &mut draft)
         .await
         .with_context(|| file.failure())?;
+    keep_backup_of_another_cluster(file.path(), draft.as_file()).with_context(|| file.failure())?;
     file.commit(draft)?;
 
     let path = file.path();
     let text = format!("backup of {bytes} bytes written to {}", path.display());
     let result = json!({ "file": path, "bytes": bytes });
     client.out.show_as(&result, |page| page.line(text))
+}
+
+/// Renames the file at `path` if `new` does not succeed it. It may be all that is left of a lost
+/// cluster. A refusal would keep a nightly job from ever saving the new cluster.
+fn keep_backup_of_another_cluster(path: &Path, new: &File) -> Result<()> {
+    if !path.is_file() || !is_backup(path) || cluster_id(&File::open(path)?) == cluster_id(new) {
+        return Ok(());
+    }
+
+    let mut names = (1..).map(|number| path.with_added_extension(format!("{number}")));
+    let kept = names.find(|name| name.symlink_metadata().is_err());
+    let kept = kept.context("no name is free")?;
+    std::fs::rename(path, &kept)?;
+    note(&format!(
+        "the earlier backup is not known to be of this cluster, so it is kept as {}",
+        kept.display()
+    ));
+    Ok(())
+}
+
+/// A backup ends with the id of its cluster. Those of 0.1.11 and earlier end with random bytes.
+fn cluster_id(backup: &File) -> Option<[u8; 16]> {
+    let mut id = [0; 16];
+    let start = backup.metadata().ok()?.len().checked_sub(16)?;
+    backup.read_exact_at(&mut id, start).ok()?;
+    Some(id)
 }
 
 /// Writes the stream to `to`, and returns its length in bytes.

@@ -25,7 +25,6 @@ use survey::{Report, Survey};
 use crate::common::ReadArgs;
 use crate::common::context::ClientContext;
 use crate::common::gateways::{AFTER_THE_MINT, ClientArgs};
-use crate::common::hints::hint;
 use crate::common::out::Render as _;
 use crate::common::output_file::OutputFile;
 use crate::common::prompt::{ProgressLine, confirm};
@@ -91,6 +90,13 @@ pub struct RemoveArgs {
     /// The replica's id.
     #[arg(value_parser = replica_id)]
     replica: u64,
+    /// Remove it even if it has failed during a mint, so that its disk may have the only refresh
+    /// token of a grant.
+    #[arg(long)]
+    give_up_grants: bool,
+    /// Remove it even if only one of several voters remains.
+    #[arg(long)]
+    allow_single_voter: bool,
     /// Do not ask for confirmation.
     #[arg(long, short = 'y')]
     yes: bool,
@@ -147,14 +153,14 @@ async fn status(args: ClusterStatusArgs, client: &ClientContext) -> Result<()> {
 async fn remove(args: RemoveArgs, client: &ClientContext) -> Result<()> {
     let replica = args.replica;
     if !args.yes {
-        confirm(&format!(
-            "If it has failed during a mint, its disk may have a grant's only refresh token; \
-             {} lists such mints as in doubt. Remove replica {replica} permanently?",
-            hint!("doctor")
-        ))?;
+        confirm(&format!("Remove replica {replica} permanently?"))?;
     }
 
-    let request = v1::RemoveReplicaRequest { replica };
+    let request = v1::RemoveReplicaRequest {
+        replica,
+        give_up_grants: args.give_up_grants,
+        allow_single_voter: args.allow_single_voter,
+    };
     let mut calls = 1;
     let removed = loop {
         let mut line = ProgressLine::default();
@@ -170,10 +176,6 @@ async fn remove(args: RemoveArgs, client: &ClientContext) -> Result<()> {
         }
     };
 
-    if removed {
-        warn_of_single_voter(client).await;
-    }
-
     let text = if removed {
         Cell::from(format!(
             "replica {replica} removed; its id and its data directory cannot be used again"
@@ -183,19 +185,6 @@ async fn remove(args: RemoveArgs, client: &ClientContext) -> Result<()> {
     };
     let result = json!({ "replica": replica, "removed": removed });
     client.out.show_as(&result, |page| page.line(text))
-}
-
-/// The removal is done, so a failure to read the status is no error.
-async fn warn_of_single_voter(client: &ClientContext) {
-    let status = client.gateways.read(v1::GetClusterStatusRequest::default());
-    if let Ok(Ok(status)) = tokio::time::timeout(SURVEY_WAIT, status).await
-        && status.replicas.len() < 3
-    {
-        note(
-            "warning: the cluster now has only one voter, and stops minting if that replica fails; \
-             add replicas until it has three",
-        );
-    }
 }
 
 async fn join_token(args: JoinTokenArgs, client: &ClientContext) -> Result<()> {

@@ -119,11 +119,11 @@ impl Survey {
     fn mark_cut_off_replicas(&mut self) {
         for replica in &mut self.majority.status.replicas {
             let is_silent = matches!(replica.health(), v1::Health::Silent | v1::Health::Lost);
-            let is_running = self
-                .others
-                .iter()
-                .any(|report| report.status.replica == replica.id);
-            if is_silent && is_running && replica.problem.is_empty() {
+            // A replica with a majority of its own belongs to another cluster.
+            let mut statuses = self.others.iter().map(|report| &report.status);
+            let is_alone =
+                statuses.any(|own| own.replica == replica.id && own.tolerated_failures.is_none());
+            if is_silent && is_alone && replica.problem.is_empty() {
                 replica.problem = CUT_OFF.to_owned();
             }
         }

@@ -16,6 +16,10 @@ use super::store::{Contexts, StoredContext};
 pub const CA_CERTIFICATE: &str = "ca.crt";
 /// The private key of that CA.
 pub const CA_KEY: &str = "ca.key";
+/// The key-encryption key. The files of earlier ones have names that begin the same.
+pub const KEK: &str = "kek";
+/// The configuration of rclone, with the credentials of the storage for backups.
+pub const RCLONE_CONFIG: &str = "rclone.conf";
 /// The admin token.
 pub const ADMIN_TOKEN: &str = "admin-token";
 /// The script that makes a subdirectory the folder of a host.
@@ -141,13 +145,21 @@ pub fn host_folders(directory: &Path) -> Vec<PathBuf> {
     folders
 }
 
-/// The CA keys and the hosts' folders of all prepared clusters.
+/// The keys and the hosts' folders of all prepared clusters.
 pub(crate) fn secrets() -> Vec<PathBuf> {
     let all = Contexts::load().unwrap_or_default();
     let mut secrets = Vec::new();
     for directory in all.contexts.values().filter_map(prepared_directory) {
         secrets.extend(host_folders(&directory));
-        secrets.extend([directory.join(CA_KEY), directory.join("kek")]);
+        secrets.extend([CA_KEY, KEK, RCLONE_CONFIG].map(|name| directory.join(name)));
+
+        let entries = std::fs::read_dir(&directory)
+            .into_iter()
+            .flatten()
+            .flatten();
+        let earlier_keks =
+            entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(KEK));
+        secrets.extend(earlier_keks.map(|entry| entry.path()));
     }
     secrets
 }

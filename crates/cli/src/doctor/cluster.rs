@@ -288,7 +288,7 @@ fn check_quorum(
             "replica {} cannot make backups: {}",
             replica.id, replica.backup_problem
         );
-        let remedy = "a backup needs a majority of the voters; if there is one, check that replica's `backup.directory`";
+        let remedy = "check that replica's `backup.directory` and `backup.remote`; it tries again every minute";
         findings.problem("backups", finding, remedy);
     }
 }

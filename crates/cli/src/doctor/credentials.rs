@@ -223,9 +223,7 @@ fn report_failovers(refreshes: &[v1::RefreshStatus], findings: &mut CheckResults
             refresh.credential_key,
             attempt.cause,
         );
-        let remedy = "unless the issuer itself was failing, check DNS, firewalls, proxies and the \
-                      cloud identity on that replica's host; the warning clears once it has minted \
-                      these credentials again";
+        let remedy = "the warning clears once that replica has minted these credentials again, or is removed";
         findings.warning("failover", finding, remedy);
     }
 }

@@ -6,6 +6,7 @@ use clap::Args;
 use evermint_process::duration::Time;
 use evermint_process::exit::advised;
 use evermint_process::stdio::note;
+use evermint_report::page::span;
 
 use crate::common::context::ClientContext;
 use crate::common::hints::hint;
@@ -63,6 +64,16 @@ impl ErasureArgs {
         )
         .await?;
         note("erased from the logs of all replicas");
+
+        let request = evermint_proto::v1::GetClusterStatusRequest::default();
+        let retention_ms = client.gateways.read(request).await?.backup_retention_ms;
+        if retention_ms > 0 {
+            note(&format!(
+                "earlier backups keep the secrets: on the replicas for up to {}, and elsewhere \
+                 until you delete them",
+                span(retention_ms)
+            ));
+        }
         Ok(())
     }
 }

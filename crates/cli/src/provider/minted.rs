@@ -112,7 +112,7 @@ fn warn_of_missing_token(name: &str, outcome: MintOutcome, status: &v1::RefreshS
     }
 
     let remedy = explain::remedy(status, &hints::target());
-    let remedy = text_or(&remedy, "wait for the next try");
+    let remedy = text_or(&remedy, "remove that cause");
     let is_keyless = status
         .public_material
         .contains_key(evermint_core::identity::IDENTITY);
@@ -138,7 +138,9 @@ fn warn_of_missing_token(name: &str, outcome: MintOutcome, status: &v1::RefreshS
     } else if status.remedy.is_empty() {
         // The issuer has not refused anything, so the secret may well be right.
         let rotate = hint!("provider rotate {} --wait", name);
-        note(&format!("try: {remedy}, or start one with {rotate}"));
+        note(&format!(
+            "try: the mint is retried; {rotate} retries it now"
+        ));
     } else if is_outage(status) {
         note(&format!("try: {remedy}; the mint is retried"));
     } else {

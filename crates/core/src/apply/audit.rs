@@ -52,7 +52,16 @@ const ALWAYS_ROUTINE: [&str; 5] = [
     "renew-sandbox-token",
 ];
 
+pub(super) const DOWNLOAD_BACKUP: &str = "download-backup";
+
 impl Tx<'_> {
+    /// Makes a backup due.
+    pub(super) fn note_operators_change(&mut self) {
+        if self.state.has(Feature::Custody) {
+            self.state.meta.changed = self.stamp.position;
+        }
+    }
+
     /// Appends one record per group of denied calls. Skips groups with an overlong text.
     pub(super) fn record_denied_calls(&mut self, command: &RecordDeniedCalls) -> Outcome {
         check_count("kinds of refused calls", command.calls.len(), REFUSED_MAX)?;
@@ -203,6 +212,9 @@ impl Tx<'_> {
 
     /// Records an event that concerns all providers of a sandbox.
     pub(super) fn audit_sandbox(&mut self, command: &str, sandbox: &Sandbox) {
+        if sandbox.expires_at.is_none() {
+            self.note_operators_change();
+        }
         let involved = Involved::from_sandbox(self.state, sandbox, &sandbox.providers);
         self.audit_involving(
             involved,
@@ -274,6 +286,12 @@ impl Tx<'_> {
         event: AuditEvent,
         involved: Option<Involved>,
     ) {
+        let is_change = matches!(&event, AuditEvent::Change { command, .. }
+            if !command.starts_with("read-") && command != DOWNLOAD_BACKUP);
+        if is_change && trail == Trail::Security {
+            self.note_operators_change();
+        }
+
         let head = self.state.meta.head(trail);
         let record = AuditRecord {
             number,

@@ -366,7 +366,7 @@ impl Tx<'_> {
             Command::RemovePerson(c) => self.remove_person(c),
             Command::ChangeCustody(c) => self.change_custody(c),
             Command::RecordBackup(_) => {
-                self.audit_change("download-backup", "cluster");
+                self.audit_change(audit::DOWNLOAD_BACKUP, "cluster");
                 Ok(Done::Ok)
             }
             #[cfg(feature = "next-version")]
@@ -467,6 +467,9 @@ impl Tx<'_> {
     }
 
     fn put_sandbox(&mut self, sandbox: Sandbox) {
+        if sandbox.expires_at.is_none() && self.by.is_some() {
+            self.note_operators_change();
+        }
         self.touched.insert(Key::Sandbox(sandbox.id));
         self.state.put_sandbox(sandbox.id, sandbox);
     }
@@ -524,9 +527,7 @@ mod tests {
         Proposal {
             request: RequestId(request),
             by: None,
-            command: Command::RemoveReplica(RemoveReplica {
-                replica: ReplicaId(1),
-            }),
+            command: Command::RemoveReplica(RemoveReplica::unconditional(ReplicaId(1))),
         }
     }
 

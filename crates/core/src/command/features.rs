@@ -71,6 +71,9 @@ impl Command {
                 highest(&[(Feature::SharedAgents, c.access == Access::SecretIssued)])
             }
             Self::ChangeCustody(_) | Self::RecordBackup(_) => Feature::Custody.level(),
+            Self::RemoveReplica(c) => {
+                highest(&[(Feature::Custody, c.keeps_grants || c.keeps_voters)])
+            }
             Self::SetUserKey(_) => Feature::UserKeys.level(),
             Self::AddPerson(_) | Self::UpdatePerson(_) | Self::RemovePerson(_) => {
                 Feature::People.level()
@@ -147,7 +150,6 @@ impl Command {
             Self::Bootstrap(_)
             | Self::RegisterReplica(_)
             | Self::ChangeSettings(_)
-            | Self::RemoveReplica(_)
             | Self::AssignShards(_)
             | Self::UpdateProvider(_)
             | Self::DeleteProvider(_)

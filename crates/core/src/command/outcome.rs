@@ -251,6 +251,23 @@ pub enum Refusal {
     /// The person who sent the command was removed, or got another token or other roles since.
     #[error("the caller's token or roles have changed during the call")]
     NoLongerAdmin,
+    /// The journal of a replica may have the only refresh tokens of some grants.
+    #[error(
+        "replica {replica} may have the only refresh token of a grant, such as that of {provider}; \
+         start it with its disk, or add --give-up-grants"
+    )]
+    HoldsGrants {
+        /// The replica to remove.
+        replica: ReplicaId,
+        /// The provider of one such grant.
+        provider: Name,
+    },
+    /// Without this replica, the cluster would have a single voter.
+    #[error(
+        "one voter would remain, and the loss of its disk would lose acknowledged writes; add a \
+         replica first, or add --allow-single-voter"
+    )]
+    SingleVoter,
 }
 
 /// Kinds of objects.

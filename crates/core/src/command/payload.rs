@@ -76,6 +76,23 @@ pub struct ChangeSettings {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RemoveReplica {
     pub replica: ReplicaId,
+    /// Refuses if the replica's journal may have the only refresh token of a grant.
+    #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
+    pub keeps_grants: bool,
+    /// Refuses if only one of several voters would remain.
+    #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
+    pub keeps_voters: bool,
+}
+
+impl RemoveReplica {
+    /// Removes the replica whatever it holds, as for one whose disk was replaced.
+    pub const fn unconditional(replica: ReplicaId) -> Self {
+        Self {
+            replica,
+            keeps_grants: false,
+            keeps_voters: false,
+        }
+    }
 }
 
 /// Moves shards to new owners. Refused if the placement version is no longer `based_on`.

@@ -154,6 +154,10 @@ pub struct Meta {
     pub destroyed: Position,
     /// The newest command that wrapped data keys with another KEK.
     pub rewrapped: Position,
+    /// The newest change of an operator, which a backup should have soon. Mints, tasks and the
+    /// connections of users do not count.
+    #[serde(default, skip_serializing_if = "encoding::is_default")]
+    pub changed: Position,
     /// The newest audit record of a security event.
     pub audit_head: Link,
     /// The newest deleted audit record of a security event. The remaining ones continue from it.
@@ -200,6 +204,7 @@ impl Default for Meta {
             placement_version: 0,
             destroyed: Position(0),
             rewrapped: Position(0),
+            changed: Position(0),
             audit_head: Link::default(),
             audit_anchor: Link::default(),
             routine_head: Link::default(),

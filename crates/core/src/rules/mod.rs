@@ -22,6 +22,7 @@ pub mod priority;
 pub mod refresh;
 pub mod refused_key;
 pub mod refused_token;
+pub mod removal;
 pub mod renewal;
 pub mod requester;
 pub mod schedule;

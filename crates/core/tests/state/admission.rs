@@ -135,9 +135,9 @@ fn without_a_token_only_a_known_replica_is_accepted() {
     w.done(add_authority(1));
     assert_eq!(w.propose(register(2)), got(2));
     assert_eq!(w.propose(register(3)), Err(Refusal::JoinTokenNeeded));
-    w.done(Command::RemoveReplica(RemoveReplica {
-        replica: ReplicaId(2),
-    }));
+    w.done(Command::RemoveReplica(RemoveReplica::unconditional(
+        ReplicaId(2),
+    )));
     assert_eq!(w.propose(register(2)), Err(Refusal::JoinTokenNeeded));
 }
 
@@ -195,9 +195,9 @@ fn a_token_ends_for_everyone() {
 fn a_removed_replica_does_not_come_back_by_its_token() {
     let mut w = closed();
     assert_eq!(w.propose(admit(1, 5, 5)), got(2));
-    w.done(Command::RemoveReplica(RemoveReplica {
-        replica: ReplicaId(2),
-    }));
+    w.done(Command::RemoveReplica(RemoveReplica::unconditional(
+        ReplicaId(2),
+    )));
     assert_eq!(w.propose(admit(1, 5, 5)), bad(BadJoinToken::Used));
     // A new token allows the replica to join again.
     w.done(create(2));

@@ -115,9 +115,9 @@ fn a_replica_keeps_its_id_and_a_wiped_one_gets_another() {
     assert_eq!(register(2), Ok(Done::Replica(ReplicaId(2))));
     assert_eq!(register(2), Ok(Done::Replica(ReplicaId(2))));
     assert_eq!(
-        w.propose(Command::RemoveReplica(RemoveReplica {
-            replica: ReplicaId(2)
-        })),
+        w.propose(Command::RemoveReplica(RemoveReplica::unconditional(
+            ReplicaId(2)
+        ))),
         Ok(Done::Changed(true))
     );
     let mut register = |installation| {
@@ -713,9 +713,9 @@ fn only_members_can_be_chosen_as_voters_until_they_are_removed() {
     }));
     w.done(choose(&[1, 2]));
     assert_eq!(w.state.meta.voters.len(), 2);
-    w.done(Command::RemoveReplica(RemoveReplica {
-        replica: ReplicaId(2),
-    }));
+    w.done(Command::RemoveReplica(RemoveReplica::unconditional(
+        ReplicaId(2),
+    )));
     assert_eq!(w.state.meta.voters, [ReplicaId(1)].into());
     w.done(choose(&[]));
     assert!(w.state.meta.voters.is_empty());
@@ -770,4 +770,19 @@ fn a_person_who_is_no_longer_an_admin_changes_no_people() {
         }
         propose_as("admin", command).unwrap();
     }
+}
+
+#[test]
+fn an_operators_change_makes_a_backup_due_and_a_mint_or_a_download_does_not() {
+    let mut w = World::new(ReplayPolicy::Strict);
+    let before = w.state.meta.changed;
+    w.done(w.claim(1));
+    w.done(w.commit(1, "at-1"));
+    w.done(Command::RecordBackup(
+        evermint_core::command::RecordBackup {},
+    ));
+    assert_eq!(w.state.meta.changed, before);
+
+    w.done(add_person("alice", "admin"));
+    assert_eq!(w.state.meta.changed, w.state.meta.position);
 }

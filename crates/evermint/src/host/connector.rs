@@ -23,8 +23,9 @@ use evermint_process::exit::{advised, usage};
 use evermint_process::stdio::note;
 use evermint_report::page::absolute;
 use evermint_seal::{Context, Keyring};
+use evermint_server::backups::search::Located;
 use evermint_server::serve::ServeArgs;
-use evermint_server::{new_cluster, wire};
+use evermint_server::wire;
 use serde::Serialize;
 
 /// The settings in the help of `export`.
@@ -89,8 +90,12 @@ async fn export(args: ExportArgs, client: &ClientArgs) -> Result<()> {
             "--out has to name a new file, and {out} does not"
         )));
     }
-    let keyring = wire::check_key(&args.replica.settings()?).await?;
-    let state = new_cluster::read_backup(&args.backup, &keyring).await?;
+    let settings = args.replica.settings()?;
+    let keyring = wire::check_key(&settings).await?;
+    let (state, _) = Located::find(&settings, Some(&args.backup))
+        .await?
+        .read(&keyring)
+        .await?;
 
     let name = |c: &Provider| format!("{}/{}", c.workspace, c.name);
     let wanted = format!("{}/{}", client.workspace, args.connector);

@@ -5,7 +5,7 @@
 //! These commands work on files and start no server. `new_cluster` does the work; this file has the
 //! options and the messages.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use anyhow::Result;
 use clap::Args;
@@ -16,6 +16,7 @@ use evermint_process::exit::{advised, usage};
 use evermint_process::stdio::note;
 use evermint_report::page::{Cell, Tone, absolute};
 use evermint_report::words::counted;
+use evermint_server::backups::search::Located;
 use evermint_server::serve::ServeArgs;
 use evermint_server::settings::Settings;
 use evermint_server::{new_cluster, wire};
@@ -60,8 +61,9 @@ pub struct InitArgs {
 
 #[derive(Args, Debug)]
 pub struct RestoreArgs {
-    /// The backup file.
-    backup: PathBuf,
+    /// A backup file, a directory of scheduled backups, or the name of one. Default: the newest in
+    /// the settings' `backup.directory` and `backup.remote`.
+    backup: Option<PathBuf>,
     /// Only check that the backup is intact and that the key decrypts it. Writes nothing.
     #[arg(long)]
     dry_run: bool,
@@ -124,29 +126,34 @@ async fn refuse_running_peers(settings: &Settings) -> Result<()> {
 
 /// Creates a new cluster from a backup, or with `--dry-run` only checks the backup.
 pub(crate) async fn restore(args: RestoreArgs, out: OutputFormat) -> Result<()> {
-    let settings = args.replica.settings()?;
+    let settings = evermint_personal::effective_settings(args.replica)?;
+    let backup = Located::find(&settings, args.backup.as_deref()).await?;
     if args.dry_run {
-        return verify(&settings, &args.backup, out).await;
+        return verify(&settings, &backup, out).await;
     }
 
-    let restarted = new_cluster::restore(&settings, &args.backup).await?;
+    let restarted = new_cluster::restore(&settings, &backup).await?;
+    if args.backup.as_ref() != Some(&backup.path) {
+        note(&format!("restored {}", backup.origin));
+    }
     show(&settings, &restarted, out)
 }
 
 /// Reads a backup as a restore would, and says what it contains.
-async fn verify(settings: &Settings, backup: &Path, out: OutputFormat) -> Result<()> {
+async fn verify(settings: &Settings, backup: &Located, out: OutputFormat) -> Result<()> {
     let keyring = wire::check_key(settings).await?;
-    let state = new_cluster::read_backup(backup, &keyring).await?;
+    let (state, _) = backup.read(&keyring).await?;
 
     let written_at = state.date(state.meta.clock).0;
     let credentials = state.credentials.len();
     let text = format!(
         "{} can be restored: it has {}, and its last write is from {}",
-        backup.display(),
+        backup.origin,
         counted(credentials, "credential", "credentials"),
         absolute(written_at)
     );
-    let result = json!({ "file": backup, "credentials": credentials, "last_write_ms": written_at });
+    let result =
+        json!({ "file": backup.origin, "credentials": credentials, "last_write_ms": written_at });
     out.show_as(&result, |page| page.line(text))
 }
 

@@ -212,7 +212,16 @@ async fn nothing_that_a_compromised_replica_had_opens_anything_after_the_drill()
     assert!(stolen.opens(&replicas[0].node.state()) > 0);
 
     let id = third.node.identity().0.to_string();
-    cluster.run_ok(&["cluster", "remove", &id, "--yes"]).await;
+    cluster
+        .run_ok(&[
+            "cluster",
+            "remove",
+            &id,
+            "--yes",
+            "--give-up-grants",
+            "--allow-single-voter",
+        ])
+        .await;
     // Its host is disconnected from the network.
     third.kill().await;
     for former in [Some("kek"), None] {

@@ -150,7 +150,59 @@ fn a_backup_of_an_empty_cluster_does_not_replace_the_earlier_one() {
     host.run("cp evermint.backup expected; evermint cluster init --data-dir empty");
     let _serving = host.serve("--data-dir empty");
     host.run(command("Back up"));
-    host.run("cmp expected evermint.backup.*");
+    host.run(command("Back up"));
+    host.run("cmp expected evermint.backup.1; [ $(ls evermint.backup* | wc -l) = 2 ]");
+}
+
+#[test]
+fn an_operators_change_is_backed_up_by_default_with_the_settings() {
+    let host = Host::new();
+    host.run("evermint cluster init --data-dir lost --kek-out kek");
+    let lost = host.serve("--data-dir lost --limit-users 77");
+    host.wait_for("ls lost/backups/*.backup");
+    host.run("evermint provider create saved --type generic --credential KEY=value");
+    host.wait_for(
+        "evermint cluster restore lost/backups --kek-file kek --dry-run | grep \"1 credential\"",
+    );
+    host.run("[ $(ls lost/backups | wc -l) -ge 2 ]");
+
+    let told = host.run("evermint provider delete saved --wait-erased 2>&1");
+    assert!(told.contains("on the replicas for up to 7 d"), "{told}");
+    drop(lost);
+
+    let told = host.run("evermint cluster restore lost/backups --kek-file kek --data-dir new 2>&1");
+    assert!(told.contains("other settings (limit_users)"), "{told}");
+    assert_eq!(
+        host.run("grep -x 'users = 77' new/settings-of-backup.toml"),
+        "users = 77\n"
+    );
+}
+
+#[test]
+fn no_cluster_is_founded_beside_the_backups_of_a_lost_one() {
+    let host = Host::new().with("EVERMINT_BACKUP_DIRECTORY", "backups");
+    host.run("mkdir backups; evermint cluster init --data-dir lost --kek-out kek");
+    let lost = host.serve("--data-dir lost");
+    host.wait_for("ls backups/*.backup");
+    drop(lost);
+
+    let told = host.refused("evermint cluster init --data-dir empty");
+    assert!(told.contains("has backups of an earlier cluster"), "{told}");
+    assert!(!host.is_there("empty"));
+
+    // The first of the two would start the cluster, and has no backups itself.
+    let mut peers = [free_port(), free_port()].map(|port| format!("127.0.0.1:{port}"));
+    peers.sort();
+    let [first, second] = &peers;
+    let serve = format!(
+        "timeout 8 evermint serve --kek-file kek --api-listen 127.0.0.1:0 --peers {first},{second} --bootstrap-expect 2"
+    );
+    let log = host.run(&format!(
+        "{serve} --peer-listen {first} --data-dir a --backup-directory none 2>&1 &
+         {serve} --peer-listen {second} --data-dir b 2>&1 || wait"
+    ));
+    assert!(log.contains("starts none, because backups has"), "{log}");
+    assert!(!log.contains("replica started"), "{log}");
 }
 
 #[test]
@@ -279,6 +331,12 @@ fn a_cluster_that_starts_empty_keeps_and_reports_the_backups_of_the_lost_one() {
         assert_eq!(told.matches("started empty").count(), 1, "{told}");
     }
     drop(empty);
+
+    let told = host.refused("evermint cluster restore backups --kek-file kek --data-dir restored");
+    assert!(
+        told.contains("started empty") && told.contains(name),
+        "{told}"
+    );
 
     host.run("evermint cluster restore $(cat saved) --kek-file kek --data-dir restored");
     let files = host.run(&format!("echo {count}"));

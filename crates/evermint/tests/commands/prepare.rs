@@ -267,6 +267,103 @@ fn a_context_that_points_to_a_balancer_gets_no_hosts() {
 }
 
 #[test]
+fn a_setting_is_changed_for_all_hosts_in_the_form_that_the_file_has() {
+    let operator = Operator::with_cluster(THREE);
+    fs::write(
+        operator.path("prod/settings.toml"),
+        "api_listen = '0.0.0.0:443' # no port in URLs\nlimit.users = 5\n",
+    )
+    .unwrap();
+    operator.prepare(
+        "--set limit.users= --set issuers.allow_networks=10.0.0.0/8,10.1.0.0/16 --set oidc.roles_claim=1 \
+         --set memory.lock=true --set backup.directory=/srv/it's",
+    );
+
+    assert!(
+        operator
+            .read("prod/settings.toml")
+            .contains("# no port in URLs")
+    );
+    let settings = Settings::from_toml(&operator.read("prod/127.0.0.3/evermint.toml")).unwrap();
+    assert_eq!(settings.api_listen.port(), 443);
+    assert_eq!(settings.limit_users, Settings::default().limit_users);
+    assert_eq!(settings.issuers_allow_networks.len(), 2);
+    assert_eq!(settings.oidc_roles_claim, "1");
+
+    let unit = operator.read("prod/127.0.0.3/evermint.service");
+    for line in [
+        "ReadWritePaths=\"-/srv/it's\"",
+        "LimitMEMLOCK=infinity",
+        "AmbientCapabilities=CAP_NET_BIND_SERVICE",
+    ] {
+        assert!(unit.lines().any(|found| found == line), "{line}");
+    }
+    assert!(
+        operator
+            .read("prod/127.0.0.3/install")
+            .contains(r"needs_directory '/srv/it'\''s'")
+    );
+}
+
+#[test]
+fn a_backup_has_every_shared_setting_in_a_form_that_can_be_read() {
+    let settings = Settings::from_toml(
+        r#"
+        api.client_roles = ["cn:alice=admin", "ou:ops=editor@*"]
+        api.trusted_proxies = ["10.0.0.0/8"]
+        audit.export = "tcp:collector:514"
+        backup.every = "90m"
+        console.listen = "[::]:7446"
+        exec.commands.vault = { command = ["/bin/vault", "read"], env = { A = "b" } }
+        issuers.allow_endpoints = ["*.example.com", "https://idp.example/realm/"]
+        issuers.host_identity = ["*"]
+        issuers.proxies = ["example.com=direct", "http://proxy:3128"]
+        issuers.token_file_dirs = ["/run/tokens=team"]
+        log.format = "json"
+        max_staleness = "1500ms"
+        "#,
+    )
+    .unwrap();
+    assert_eq!(
+        Settings::from_toml(&settings.shared_text().unwrap()).unwrap(),
+        settings
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replaced_kek_stays_in_the_directory_and_restores_its_backups() {
+    let operator = Operator::with_cluster(THREE);
+    let refused = |arguments: &str, problem| {
+        operator
+            .cli
+            .run(format!("cluster prepare {arguments}"))
+            .fails_with(1, problem);
+    };
+    refused("--new-kek", "needs a running cluster");
+
+    let replica = operator.start_first_host("prod/127.0.0.1").await;
+    operator
+        .cli
+        .run("cluster backup --out old.backup")
+        .succeeds();
+    refused("--restore old.backup", "would create a second cluster");
+
+    let [kek, token] = ["prod/kek", "prod/admin-token"].map(|name| operator.read(name));
+    operator.prepare("--new-kek");
+    assert_ne!(operator.read("prod/127.0.0.2/kek"), kek);
+    assert_eq!(operator.read("prod/127.0.0.2/kek.former"), kek);
+    refused("--new-kek", "has the present keys");
+    replica.kill().await;
+
+    fs::remove_file(operator.path("prod/kek.former")).unwrap();
+    operator.prepare("--restore old.backup --set backup.directory=");
+    assert_eq!(operator.read("prod/127.0.0.2/kek.former"), kek);
+    assert_ne!(operator.read("prod/admin-token"), token);
+    assert!(operator.path("prod/127.0.0.1/restore.backup").exists());
+    assert!(!operator.path("prod/127.0.0.2/restore.backup").exists());
+}
+
+#[test]
 fn wrong_input_writes_nothing() {
     let operator = Operator::new();
     for (arguments, settings, problem) in [
@@ -298,7 +395,31 @@ fn wrong_input_writes_nothing() {
             "[api]\nlisten = '10.0.0.1:7443'",
             "does not fit every host",
         ),
-        ("127.0.0.1", "[backup]\nkeep = 0", "must not be 0"),
+        ("127.0.0.1", "[backup]\nevery = '0s'", "must not be 0"),
+        (
+            "127.0.0.1",
+            "backup.directory = '/home/a'",
+            "could not use backup_directory",
+        ),
+        (
+            "127.0.0.1",
+            "issuers.ca_files = ['ca.crt']",
+            "could not use issuers_ca_files",
+        ),
+        (
+            "127.0.0.1",
+            "audit.export = '/srv/%h/audit'",
+            "could not use audit_export",
+        ),
+        (
+            "127.0.0.1 --set backup.remote=:s3,secret_access_key=x:bucket",
+            "",
+            "without options",
+        ),
+        ("127.0.0.1 --set limit.user=1", "", "unknown setting"),
+        ("127.0.0.1 --set limit.users=many", "", "whole number"),
+        ("evermint", "", "name of the program"),
+        ("0.0.0.0", "", "cannot connect to that address"),
         ("127.0.0.1", "[backups]", "unknown setting"),
     ] {
         fs::write(operator.path("settings"), settings).unwrap();

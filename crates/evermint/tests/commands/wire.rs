@@ -64,10 +64,10 @@ async fn only_the_command_starts_a_cluster_of_one_replica() {
     let error = format!("{:#}", lost.expect("its disk was replaced"));
     assert!(error.contains("`evermint cluster init`"), "{error}");
 
-    evermint::wire::restart::init(&settings).await.unwrap();
+    evermint_server::new_cluster::init(&settings).await.unwrap();
     let replica = start(settings.clone()).await.unwrap();
     replica.shutdown().await;
-    let again = evermint::wire::restart::init(&settings).await.err();
+    let again = evermint_server::new_cluster::init(&settings).await.err();
     let error = format!("{:#}", again.expect("there is a cluster"));
     assert!(error.contains("was used before"), "{error}");
 }

@@ -589,7 +589,11 @@ async fn bad_routes_sandboxes_and_reads_are_refused_and_the_field_named() {
         .await;
 
     let mut cluster = bench.harness.cluster();
-    let call = cluster.remove_replica(v1::RemoveReplicaRequest { replica: 0 });
+    let call = cluster.remove_replica(v1::RemoveReplicaRequest {
+        replica: 0,
+        allow_single_voter: false,
+        give_up_grants: false,
+    });
     let told = ["replica must be the id of a replica"];
     bench
         .check("no replica", call, InvalidArgument, &told)

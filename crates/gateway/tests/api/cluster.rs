@@ -68,12 +68,20 @@ async fn a_replica_is_removed_unless_that_does_harm() {
     let mut cluster = harness.cluster();
     for removed in [true, false] {
         let response = cluster
-            .remove_replica(v1::RemoveReplicaRequest { replica: 2 })
+            .remove_replica(v1::RemoveReplicaRequest {
+                replica: 2,
+                allow_single_voter: false,
+                give_up_grants: false,
+            })
             .await;
         assert_eq!(response.unwrap().into_inner().removed, removed);
     }
     let status = cluster
-        .remove_replica(v1::RemoveReplicaRequest { replica: 1 })
+        .remove_replica(v1::RemoveReplicaRequest {
+            replica: 1,
+            allow_single_voter: false,
+            give_up_grants: false,
+        })
         .await
         .unwrap_err();
     assert_eq!(status.code(), Code::FailedPrecondition);

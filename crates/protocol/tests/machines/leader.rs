@@ -302,9 +302,9 @@ fn a_replica_that_is_removed_gives_up_its_shards() {
     let mut leader = elected_leader(&world);
     heartbeat(&mut leader, &[ME, OTHER, THIRD], T0);
     settle(&mut leader, &mut world, T0);
-    world.done(Command::RemoveReplica(RemoveReplica {
-        replica: THIRD.replica,
-    }));
+    world.done(Command::RemoveReplica(RemoveReplica::unconditional(
+        THIRD.replica,
+    )));
     heartbeat(&mut leader, &[THIRD], T0);
     assert!(settle(&mut leader, &mut world, T0) > 0);
     assert_eq!(owners(&world).len(), 2);

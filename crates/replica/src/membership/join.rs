@@ -85,6 +85,8 @@ pub(crate) async fn join_or_bootstrap(
         let hellos: Result<Vec<_>, _> = hellos.into_iter().collect();
         if let Some(expect) = joiner.expect()
             && let Ok(hellos) = hellos
+            && !config.vetoes_bootstrap()
+            && !hellos.iter().any(|hello| hello.vetoes_bootstrap)
             && should_bootstrap(expect, (identity.installation, peer_address), &hellos)
         {
             return Ok(identity.first_replica());

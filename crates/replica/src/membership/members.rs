@@ -256,7 +256,7 @@ async fn take(local: &Local, step: MembershipStep) -> Result<(), String> {
         MembershipStep::SetVoters(voters) => ChangeMembers::ReplaceAllVoters(ids(voters)),
         MembershipStep::DropLearners(learners) => ChangeMembers::RemoveNodes(ids(learners)),
         MembershipStep::RemoveReplica(replica) => {
-            let command = Command::RemoveReplica(RemoveReplica { replica });
+            let command = Command::RemoveReplica(RemoveReplica::unconditional(replica));
             let done = local.submit(command).await;
             return done.map(|_| ()).map_err(|e| e.to_string());
         }

@@ -49,6 +49,7 @@ pub(crate) struct ServerState {
     pub(crate) peer_address: String,
     /// Whether this replica may start a cluster.
     pub(crate) may_bootstrap: bool,
+    pub(crate) vetoes_bootstrap: bool,
     /// Its membership. Set before the replica runs: a restarting one must not look like one without
     /// a cluster.
     pub(crate) member: OnceLock<Member>,
@@ -83,6 +84,7 @@ impl ServerState {
             installation,
             peer_address,
             may_bootstrap: config.expect().is_some(),
+            vetoes_bootstrap: config.vetoes_bootstrap(),
             member: member.map(OnceLock::from).unwrap_or_default(),
             keyring: Arc::clone(&config.keyring),
             challenge: *Uuid::new_v4().as_bytes(),

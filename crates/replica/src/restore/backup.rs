@@ -6,12 +6,18 @@
 //! length  sealed part 0 ─┐ the parts of a snapshot, as replicas send them to each other:
 //! length  sealed part 1  │ records, and last a trailer with their number and the state's hash
 //! …                     ─┘
+//! the cluster's id
 //! ```
 //!
 //! Lengths are `u32`, big endian. Each part is sealed with the backup's own data key, for its place
 //! in the file. So a part that is damaged, missing, moved or from another file is noticed.
+//!
+//! The trailer also has the replicas' shared settings, and the cluster's id. The id is repeated in
+//! the clear, so that a command without the key can tell the backups of two clusters apart. Releases
+//! up to 0.1.11 wrote neither.
 
 use std::io::{self, Read};
+use std::iter::once;
 use std::sync::Arc;
 
 use evermint_core::encoding::{decode, encode};
@@ -53,12 +59,22 @@ pub enum BackupError {
     Io(#[from] io::Error),
 }
 
+/// What a backup records about its cluster, besides the state.
+#[derive(Clone, Debug, Default)]
+pub struct BackupSource {
+    /// The cluster's id.
+    pub cluster: u128,
+    /// The settings that the replicas share, as the text of a settings file.
+    pub settings: String,
+}
+
 /// The bytes of a backup of `state`, in pieces of about a megabyte.
 ///
 /// # Errors
 /// [`BackupError::Seal`].
 pub fn backup(
     state: Arc<State>,
+    source: &BackupSource,
     keyring: &Keyring,
 ) -> Result<impl Iterator<Item = Result<Vec<u8>, BackupError>> + Send + use<>, BackupError> {
     let ring = keyring.without_data_keys();
@@ -68,7 +84,12 @@ pub fn backup(
     let mut head = [&MAGIC[..], &[VERSION]].concat();
     head.extend(framed(&encode(&wrapped)));
 
-    let sealed = (0..).zip(parts(state)).map(move |(part, content)| {
+    let (cluster, mut settings) = (source.cluster.to_be_bytes(), Some(source.settings.clone()));
+    let sealed = (0..).zip(parts(state)).map(move |(part, mut content)| {
+        if let Part::Trailer(trailer) = &mut content {
+            trailer.cluster = cluster.to_vec().into();
+            trailer.settings = settings.take();
+        }
         let message = wire::InstallSnapshotRequest {
             part: Some(content),
         };
@@ -76,14 +97,20 @@ pub fn backup(
         let sealed = ring.seal(&Context::Backup { part }, &clear)?;
         Ok(framed(&encode(&sealed)))
     });
-    Ok(std::iter::once(Ok(head)).chain(sealed))
+    Ok(once(Ok(head))
+        .chain(sealed)
+        .chain(once(Ok(cluster.to_vec()))))
 }
 
-/// The state in a backup. Blocks.
-pub fn read_backup(file: impl Read, keyring: &Keyring) -> Result<State, BackupError> {
+/// The state in a backup, and its [settings](BackupSource::settings) if it has any. Blocks.
+pub fn read_backup(
+    file: impl Read,
+    keyring: &Keyring,
+) -> Result<(State, Option<String>), BackupError> {
     let mut assembly = Assembly::default();
     let trailer = read_chunks(file, keyring, |chunk| assembly.add(chunk))?;
-    Ok(Arc::unwrap_or_clone(assembly.finish(trailer)?.0))
+    let state = Arc::unwrap_or_clone(assembly.finish(&trailer)?.0);
+    Ok((state, trailer.settings))
 }
 
 /// Checks that [`read_backup`] would accept a backup, with the memory for one part of it. Returns
@@ -91,7 +118,7 @@ pub fn read_backup(file: impl Read, keyring: &Keyring) -> Result<State, BackupEr
 pub fn check_backup(file: impl Read, keyring: &Keyring) -> Result<Position, BackupError> {
     let mut inspection = Inspection::default();
     let trailer = read_chunks(file, keyring, |chunk| inspection.add(chunk))?;
-    Ok(inspection.finish(trailer)?)
+    Ok(inspection.finish(&trailer)?)
 }
 
 /// Decrypts the chunks of a backup, and passes each to `found`. Returns the trailer.
@@ -126,7 +153,13 @@ fn read_chunks(
         let message = wire::InstallSnapshotRequest::decode(clear.expose());
         match message.ok().and_then(|message| message.part) {
             Some(Part::Chunk(chunk)) => found(chunk)?,
-            Some(Part::Trailer(trailer)) => return Ok(trailer),
+            Some(Part::Trailer(trailer)) => {
+                let mut cluster = vec![0; trailer.cluster.len()];
+                file.read_exact(&mut cluster).map_err(ended)?;
+                return (cluster == trailer.cluster)
+                    .then_some(trailer)
+                    .ok_or_else(unreadable);
+            }
             Some(Part::Header(_)) | None => return Err(unreadable()),
         }
     }
@@ -195,7 +228,11 @@ mod tests {
     }
 
     fn written(keyring: &Keyring) -> Vec<Vec<u8>> {
-        let parts = backup(state(), keyring).unwrap();
+        let source = BackupSource {
+            cluster: 7,
+            settings: "leave = true".to_owned(),
+        };
+        let parts = backup(state(), &source, keyring).unwrap();
         parts.collect::<Result<_, _>>().unwrap()
     }
 
@@ -203,7 +240,12 @@ mod tests {
     fn a_backup_is_read_back_only_with_its_key() {
         let keyring = Keyring::new(Kek::generate().unwrap());
         let file = written(&keyring).concat();
-        assert_eq!(read_backup(&file[..], &keyring).unwrap(), *state());
+        let (read, settings) = read_backup(&file[..], &keyring).unwrap();
+        assert_eq!(
+            (&read, settings.as_deref()),
+            (&*state(), Some("leave = true"))
+        );
+        assert!(file.ends_with(&7_u128.to_be_bytes()));
         assert!(!file.windows(9).any(|bytes| bytes == b"PLAINTEXT"));
         let other = Keyring::new(Kek::generate().unwrap());
         let error = read_backup(&file[..], &other).unwrap_err();
@@ -216,7 +258,10 @@ mod tests {
         let parts = written(&keyring);
         assert!(parts.len() > 3, "it has several parts");
         let whole = parts.concat();
-        for at in (0..whole.len()).step_by(whole.len() / 12) {
+        for at in (0..whole.len())
+            .step_by(whole.len() / 12)
+            .chain([whole.len() - 1])
+        {
             let mut flipped = whole.clone();
             flipped[at] ^= 1;
             assert!(read_backup(&flipped[..], &keyring).is_err(), "byte {at}");
@@ -229,7 +274,7 @@ mod tests {
         assert!(read_backup(&swapped.concat()[..], &keyring).is_err());
         let last = parts.len() - 1;
         let mut missing = parts;
-        missing.remove(last - 1);
+        missing.remove(last - 2);
         assert!(read_backup(&missing.concat()[..], &keyring).is_err());
     }
 

@@ -103,6 +103,7 @@ impl<K: Iterator<Item = Key>> Iterator for Parts<K> {
         Some(Part::Trailer(wire::SnapshotTrailer {
             records: self.records,
             state_hash: self.hasher.finish(),
+            ..Default::default()
         }))
     }
 }
@@ -141,7 +142,7 @@ impl Assembly {
     }
 
     /// Checks the trailer, and returns the snapshot.
-    pub(crate) fn finish(self, trailer: wire::SnapshotTrailer) -> Result<SnapshotData, BadRecord> {
+    pub(crate) fn finish(self, trailer: &wire::SnapshotTrailer) -> Result<SnapshotData, BadRecord> {
         check_trailer(trailer, self.records, self.state.hash())?;
         Ok(SnapshotData(Arc::new(self.state)))
     }
@@ -177,13 +178,17 @@ impl Inspection {
     }
 
     /// Checks the trailer, and returns the position of the snapshot's state.
-    pub(crate) fn finish(self, trailer: wire::SnapshotTrailer) -> Result<Position, BadRecord> {
+    pub(crate) fn finish(self, trailer: &wire::SnapshotTrailer) -> Result<Position, BadRecord> {
         check_trailer(trailer, self.records, self.hasher.finish())?;
         Ok(self.position)
     }
 }
 
-fn check_trailer(trailer: wire::SnapshotTrailer, records: u64, hash: u64) -> Result<(), BadRecord> {
+fn check_trailer(
+    trailer: &wire::SnapshotTrailer,
+    records: u64,
+    hash: u64,
+) -> Result<(), BadRecord> {
     if records != trailer.records {
         return Err(damaged("the snapshot is incomplete"));
     }
@@ -234,7 +239,7 @@ mod tests {
                     assembly.add(chunk).unwrap();
                 }
                 Part::Trailer(trailer) => {
-                    whole = Some(std::mem::take(&mut assembly).finish(trailer).unwrap());
+                    whole = Some(std::mem::take(&mut assembly).finish(&trailer).unwrap());
                 }
                 Part::Header(_) => panic!("no header here"),
             }
@@ -282,9 +287,9 @@ mod tests {
 
             let (mut assembly, mut inspection) = (Assembly::default(), Inspection::default());
             let assembled = assembly.add(chunk.clone());
-            let assembled = assembled.and_then(|()| assembly.finish(*trailer));
+            let assembled = assembled.and_then(|()| assembly.finish(trailer));
             let inspected = inspection.add(chunk);
-            let inspected = inspected.and_then(|()| inspection.finish(*trailer));
+            let inspected = inspected.and_then(|()| inspection.finish(trailer));
 
             assert_eq!(inspected.is_ok(), number == 0);
             assert_eq!(inspected.err(), assembled.err());
@@ -302,7 +307,7 @@ mod tests {
                     assembly.add(chunk).unwrap();
                 }
                 Part::Trailer(trailer) => {
-                    assert!(std::mem::take(&mut assembly).finish(trailer).is_err());
+                    assert!(std::mem::take(&mut assembly).finish(&trailer).is_err());
                 }
                 Part::Header(_) => panic!("no header here"),
             }

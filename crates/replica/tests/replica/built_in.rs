@@ -289,7 +289,13 @@ async fn a_replica_that_was_removed_or_wiped_needs_another_token() {
     let third = start(site.joining(&homes[2], &first, &token)).await;
     all_members([&first, &second, &third]).await;
     let removed = third.identity().0;
-    first.remove_replica(None, removed).await.unwrap();
+    first
+        .remove_replica(
+            None,
+            evermint_core::command::RemoveReplica::unconditional(removed),
+        )
+        .await
+        .unwrap();
     all_members([&first, &second]).await;
     // It still has its certificate, but its messages are refused.
     let written = tokio::time::timeout(BOUND, third.propose(create(1))).await;

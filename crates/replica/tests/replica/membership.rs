@@ -153,7 +153,10 @@ async fn a_second_replica_that_joins_for_a_try_and_is_deleted_does_not_stop_writ
     let status = first.status().await;
     assert_eq!(status.voters, [ReplicaId(1)]);
     assert_eq!(status.tolerated_failures, Some(0));
-    first.remove_replica(None, ReplicaId(2)).await.unwrap();
+    first
+        .remove_replica(None, RemoveReplica::unconditional(ReplicaId(2)))
+        .await
+        .unwrap();
     write(first, 3).await;
 }
 
@@ -174,13 +177,18 @@ async fn a_healthy_replica_is_not_removed_while_its_vote_is_needed() {
         .await;
     }
     for (asked, healthy) in [(nodes[0], nodes[1]), (nodes[1], nodes[0])] {
-        let refused = asked.remove_replica(None, healthy.identity().0).await;
+        let refused = asked
+            .remove_replica(None, RemoveReplica::unconditional(healthy.identity().0))
+            .await;
         let refused = refused.unwrap_err().to_string();
         let named = format!("replica {failed_id} does not answer");
         assert!(refused.contains(&named), "{refused}");
         write(asked, u128::from(healthy.identity().0.0)).await;
     }
-    nodes[0].remove_replica(None, failed_id).await.unwrap();
+    nodes[0]
+        .remove_replica(None, RemoveReplica::unconditional(failed_id))
+        .await
+        .unwrap();
     all_members(nodes).await;
     write(nodes[1], 10).await;
 }
@@ -218,11 +226,18 @@ async fn a_removed_replica_votes_no_more_and_says_so() {
     let mut cluster = cluster(3).await;
     let (_home, removed) = cluster.remove(2);
     let id = removed.identity().0;
-    cluster[0].1.remove_replica(None, id).await.unwrap();
+    cluster[0]
+        .1
+        .remove_replica(None, RemoveReplica::unconditional(id))
+        .await
+        .unwrap();
     all_members(cluster.iter().map(|(_, node)| node)).await;
     until("it knows", || async { removed.status().await.stopped }).await;
     assert!(removed.status().await.is_removed);
-    let again = cluster[0].1.remove_replica(None, id).await;
+    let again = cluster[0]
+        .1
+        .remove_replica(None, RemoveReplica::unconditional(id))
+        .await;
     assert!(matches!(again, Err(Error::Refused(Refusal::NotFound(_)))));
     write(&cluster[1].1, 1).await;
 }
@@ -233,7 +248,7 @@ async fn the_leader_can_be_removed() {
     let place = leader(&cluster).await;
     let (_home, removed) = cluster.remove(place);
     removed
-        .remove_replica(None, removed.identity().0)
+        .remove_replica(None, RemoveReplica::unconditional(removed.identity().0))
         .await
         .unwrap();
     all_members(cluster.iter().map(|(_, node)| node)).await;
@@ -246,7 +261,10 @@ async fn a_removed_replica_has_no_vote_when_the_command_returns() {
     let leader = leader(&cluster).await;
     let removed = cluster[(leader + 1) % 3].1.identity().0;
     let other = &cluster[(leader + 2) % 3].1;
-    other.remove_replica(None, removed).await.unwrap();
+    other
+        .remove_replica(None, RemoveReplica::unconditional(removed))
+        .await
+        .unwrap();
     let voters = other.status().await.voters;
     assert!(!voters.contains(&removed), "{voters:?}");
 }
@@ -276,7 +294,10 @@ async fn a_removed_voter_writes_until_another_replica_can_take_its_vote() {
     let voter = &cluster[0].1;
     let replica = ReplicaId(1);
     voter
-        .propose_for(None, Command::RemoveReplica(RemoveReplica { replica }))
+        .propose_for(
+            None,
+            Command::RemoveReplica(RemoveReplica::unconditional(replica)),
+        )
         .await
         .unwrap();
     write(voter, 1).await;
@@ -293,7 +314,10 @@ async fn a_removed_voter_writes_until_another_replica_can_take_its_vote() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_last_replica_cannot_be_removed() {
     let cluster = cluster(1).await;
-    let refused = cluster[0].1.remove_replica(None, ReplicaId(1)).await;
+    let refused = cluster[0]
+        .1
+        .remove_replica(None, RemoveReplica::unconditional(ReplicaId(1)))
+        .await;
     assert!(matches!(refused, Err(Error::Config(_))));
 }
 

@@ -1,64 +1,115 @@
-//! Scheduled backups. Each replica that has a backup directory in its settings writes its own.
+//! Scheduled backups. Each replica writes its own, at an interval and soon after an operator's
+//! change, and copies them to `backup.remote`.
 //!
-//! A second task looks for the backups of another cluster in that directory, which suggest that
+//! A second task looks for the backups of another cluster in the directory, which suggest that
 //! this cluster started empty by accident.
 
 mod directory;
+mod name;
+mod remote;
+pub mod search;
 mod slots;
 
+use std::fs::{self, DirBuilder};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use evermint_core::apply::is_restarted;
+use evermint_core::id::Position;
 use evermint_core::port::StateView;
 use evermint_core::time::CalendarMs;
-use evermint_replica::Node;
+use evermint_replica::{BackupSource, BackupStatus, DiskSpace, Node};
 use evermint_report::words::counted;
 use evermint_seal::Keyring;
 use tokio::sync::watch;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use self::directory::Directory;
+use self::name::Kind;
+use self::remote::Remote;
 use crate::settings::Settings;
 
-/// Time between a failed backup and the next attempt.
+/// Time between a failed backup or upload and the next attempt.
 const RETRY_AFTER: Duration = Duration::from_secs(60);
 
 /// How long a backup waits for this replica to apply all writes that were acknowledged before it.
 const CATCH_UP: Duration = Duration::from_secs(10);
 
-/// Time between two searches for the backups of other clusters.
-const SEARCH_EVERY: Duration = Duration::from_secs(2);
+/// Time between two looks at the directory and the state.
+const LOOK_EVERY: Duration = Duration::from_secs(2);
+
+/// Time from a change to its backup. A new provider has made its first mint by then.
+const CHANGE_DELAY: Duration = Duration::from_secs(15);
+
+/// Minimum time between two backups of changes.
+const CHANGE_GAP: Duration = Duration::from_secs(60);
+
+/// After a backup, one for a change waits this many times as long as that took. So constant changes
+/// of a large state cost a small share of one core.
+const CHANGE_GAP_FACTOR: u32 = 30;
+
+/// What the backups of this replica record besides the state.
+pub(crate) fn source(settings: &Settings, node: &Node) -> Result<BackupSource> {
+    Ok(BackupSource {
+        cluster: node.cluster_id(),
+        settings: settings.shared_text()?,
+    })
+}
 
 /// The scheduled backups of one replica.
 #[derive(Clone)]
 pub(crate) struct BackupSchedule {
     directory: Arc<Directory>,
+    remote: Option<Remote>,
+    data_dir: PathBuf,
     every: Duration,
     node: Node,
 }
 
+/// What the task that writes backups remembers. After a start, it saves and uploads once, since it
+/// does not know what the last backup has, and the settings may have changed.
+struct Progress {
+    /// The newest change of an operator that is in a backup.
+    saved: Option<Position>,
+    /// When a change that is not saved gets its backup.
+    change_due: Option<Instant>,
+    /// The earliest time for a backup of a change.
+    next_change: Instant,
+    /// The earliest time for a regular backup.
+    next_regular: Instant,
+    newest: Option<CalendarMs>,
+    is_uploaded: bool,
+}
+
 impl BackupSchedule {
-    /// `None` if the settings name no directory.
-    pub(crate) fn new(settings: &Settings, node: &Node, keyring: &Arc<Keyring>) -> Option<Self> {
-        let directory = Directory::new(
-            settings.backup_directory.clone()?,
-            settings.backup_keep,
-            node.cluster_id(),
-            node.identity().0,
-            Arc::clone(keyring),
-        );
-        Some(Self {
+    /// `None` if the settings turn backups off.
+    pub(crate) fn new(
+        settings: &Settings,
+        node: &Node,
+        keyring: &Arc<Keyring>,
+    ) -> Result<Option<Self>> {
+        let directory = Directory {
+            path: settings.backup_path(),
+            keep: settings.backup_keep,
+            replica: node.identity().0,
+            source: source(settings, node)?,
+            keyring: Arc::clone(keyring),
+        };
+        Ok((settings.backup_keep > 0).then(|| Self {
             directory: Arc::new(directory),
+            remote: Remote::new(settings),
+            data_dir: settings.data_dir.clone(),
             every: settings.backup_every.get(),
             node: node.clone(),
-        })
+        }))
     }
 
     /// Keeps `finding` up to date: whether this cluster started empty beside the backups of another
-    /// one. That is what happens when all data directories are lost and the replicas may bootstrap
-    /// a cluster. Never returns.
+    /// one. That happens if they could not be seen at its first start. Never returns.
     pub(crate) async fn report_foreign(self, finding: watch::Sender<Option<String>>) {
         loop {
             let schedule = self.clone();
@@ -72,7 +123,7 @@ impl BackupSchedule {
                     tracing::error!("{found}");
                 }
             }
-            tokio::time::sleep(SEARCH_EVERY).await;
+            tokio::time::sleep(LOOK_EVERY).await;
         }
     }
 
@@ -85,95 +136,126 @@ impl BackupSchedule {
         if state.meta.settings.is_none() || is_restarted(&state) {
             return Ok(None);
         }
-        let foreign = self.directory.foreign(&state)?;
+        let foreign = self.directory.foreign(self.node.wall())?;
         Ok(foreign.last().map(|newest| {
             format!(
                 "this cluster started empty, but {} has {} of another cluster; the newest is {}",
-                self.directory.path().display(),
+                self.directory.path.display(),
                 counted(foreign.len(), "backup", "backups"),
                 newest.name
             )
         }))
     }
 
-    /// Writes a backup whenever one is due, until `stop`.
+    /// Writes and uploads a backup whenever one is due, until `stop`.
     pub(crate) async fn run(self, stop: CancellationToken) {
-        let mut wait = Duration::ZERO;
-        let mut delay = slots::start_delay(self.node.identity().0, self.every, &self.node.state());
-        loop {
-            let next = async {
-                tokio::time::sleep(wait).await;
-                self.step(std::mem::take(&mut delay)).await
-            };
-            let Some(step) = stop.run_until_cancelled(next).await else {
-                return;
-            };
-            wait = match step {
-                Ok(wait) => wait,
-                Err(error) => {
-                    tracing::error!(
-                        error = format!("{error:#}"),
-                        "cannot make a scheduled backup"
-                    );
-                    RETRY_AFTER
-                }
-            };
-        }
-    }
-
-    /// Writes a backup if one is due, unless there is a `delay` first. Returns the time until the
-    /// next step.
-    async fn step(&self, delay: Duration) -> Result<Duration> {
-        let now = self.node.wall();
-        let (directory, state) = (Arc::clone(&self.directory), self.node.state());
-        let own = tokio::task::spawn_blocking(move || directory.own(&state, now)).await?;
-        let newest = own.map(|all| all.last().map(|backup| backup.date));
-        let newest = match newest {
-            Ok(Some(newest)) if now < self.next_after(newest) => {
-                self.report(Some(newest), String::new());
-                return Ok(self.next_after(newest).since(now).min(self.every));
-            }
-            Ok(newest) if !delay.is_zero() => {
-                self.report(newest, String::new());
-                return Ok(delay);
-            }
-            newest => newest.unwrap_or_default(),
+        let delay = slots::start_delay(self.directory.replica, self.every, &self.node.state());
+        let mut progress = Progress {
+            saved: None,
+            change_due: None,
+            next_change: Instant::now(),
+            next_regular: Instant::now() + delay,
+            newest: None,
+            is_uploaded: false,
         };
-
-        match self.write(now).await {
-            Ok(()) => {
-                self.report(Some(now), String::new());
-                let finished = self.node.wall();
-                Ok(self.next_after(finished).since(finished))
+        let repeat = async {
+            loop {
+                let step = self.step(&mut progress).await;
+                let problem = step.as_ref().err().map(|error| format!("{error:#}"));
+                if let Some(error) = &problem {
+                    tracing::error!(error, "a scheduled backup has failed");
+                }
+                self.node.report_backups(BackupStatus {
+                    newest: progress.newest,
+                    problem: problem.unwrap_or_default(),
+                });
+                tokio::time::sleep(step.unwrap_or(RETRY_AFTER.min(self.every))).await;
             }
-            Err(error) => {
-                self.report(newest, format!("{error:#}"));
-                Err(error)
-            }
-        }
+        };
+        stop.run_until_cancelled::<_>(repeat).await;
     }
 
-    fn next_after(&self, previous: CalendarMs) -> CalendarMs {
-        slots::next(self.node.identity().0, self.every, previous)
-    }
+    /// Does what is due. Returns the time until the next step.
+    async fn step(&self, progress: &mut Progress) -> Result<Duration> {
+        let (directory, now) = (Arc::clone(&self.directory), self.node.wall());
+        let own = tokio::task::spawn_blocking(move || directory.own(now)).await??;
+        progress.newest = own.last().map(|backup| backup.date);
 
-    async fn write(&self, now: CalendarMs) -> Result<()> {
-        let position = self.node.read_index().await?;
-        ensure!(
-            self.node.reached(position, CATCH_UP).await,
-            "this replica is behind the leader"
+        let regular = own
+            .iter()
+            .rfind(|backup| backup.kind == Kind::Regular && backup.date <= now);
+        let next = regular.map(|last| slots::next(self.directory.replica, self.every, last.date));
+        let until_regular = next.map_or(Duration::ZERO, |next| next.since(now)).max(
+            progress
+                .next_regular
+                .saturating_duration_since(Instant::now()),
         );
 
-        let state = self.node.state();
-        let directory = Arc::clone(&self.directory);
-        let path = tokio::task::spawn_blocking(move || directory.write(&state, now));
+        if progress.saved != Some(self.node.state().meta.changed) {
+            let due = progress.next_change.max(Instant::now() + CHANGE_DELAY);
+            progress.change_due.get_or_insert(due);
+        }
+        let is_change_due = progress.change_due.is_some_and(|due| due <= Instant::now());
+        if until_regular.is_zero() {
+            self.write(Kind::Regular, progress).await?;
+        } else if is_change_due {
+            self.write(Kind::Change, progress).await?;
+        }
+
+        if let Some(remote) = &self.remote
+            && !progress.is_uploaded
+            && progress.newest.is_some()
+        {
+            remote.upload(&self.directory.path).await?;
+            progress.is_uploaded = true;
+        }
+        Ok(until_regular.clamp(LOOK_EVERY / 4, LOOK_EVERY))
+    }
+
+    /// Does nothing while this replica cannot catch up with a leader. Other checks report that.
+    async fn write(&self, kind: Kind, progress: &mut Progress) -> Result<()> {
+        let now = self.node.wall();
+        match self.node.read_index().await {
+            Ok(position) if self.node.reached(position, CATCH_UP).await => {}
+            Ok(_) | Err(_) => return Ok(()),
+        }
+
+        let (schedule, state, began) = (self.clone(), self.node.state(), Instant::now());
+        let changed = state.meta.changed;
+        let path = tokio::task::spawn_blocking(move || {
+            schedule.prepare_directory()?;
+            schedule.directory.write(&state, kind, now)
+        });
         let path = path.await.context("the backup was aborted")??;
         tracing::info!(path = %path.display(), "made a scheduled backup");
+
+        let gap = if kind == Kind::Change {
+            CHANGE_GAP
+        } else {
+            Duration::ZERO
+        };
+        progress.next_change = Instant::now() + gap.max(began.elapsed() * CHANGE_GAP_FACTOR);
+        (progress.saved, progress.change_due) = (Some(changed), None);
+        (progress.newest, progress.is_uploaded) = (Some(now), false);
         Ok(())
     }
 
-    fn report(&self, newest: Option<CalendarMs>, problem: String) {
-        let backups = evermint_replica::BackupStatus { newest, problem };
-        self.node.report_backups(backups);
+    /// Creates the default directory, and keeps backups from taking the room that the store needs.
+    /// Any other directory has to exist, because it may be on a disk that is not mounted. Blocks.
+    fn prepare_directory(&self) -> Result<()> {
+        let path = &self.directory.path;
+        if path.starts_with(&self.data_dir) {
+            let created = DirBuilder::new().recursive(true).mode(0o700).create(path);
+            created.with_context(|| format!("cannot create {}", path.display()))?;
+        }
+
+        let device = |path: &Path| fs::metadata(path).ok().map(|found| found.dev());
+        ensure!(
+            device(path) != device(&self.data_dir)
+                || DiskSpace::measure(path)?.free > 2 * self.node.disk_bytes(),
+            "the disk of {} has no room for a backup beside the store",
+            path.display()
+        );
+        Ok(())
     }
 }

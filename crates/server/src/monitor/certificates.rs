@@ -33,18 +33,23 @@ impl Certificates {
     pub(super) async fn read(settings: &Settings, state: &State) -> Self {
         let built_in = || validity(&state.cluster_ca.as_ref()?.certificate);
 
+        let first_end = |chain: Vec<Range<i64>>| chain.into_iter().min_by_key(|valid| valid.end);
+
+        // The API's own certificate is apart, because a client may have another path than its chain.
+        let mut api = chain(&settings.api_tls_cert, &settings.api_tls_key).await;
+        let leaf = (!api.is_empty()).then(|| api.remove(0));
+        api.extend(api_authority(settings).await);
+
         let found = [
-            (
-                "api",
-                own(&settings.api_tls_cert, &settings.api_tls_key).await,
-            ),
+            ("api", leaf),
+            ("api-ca", first_end(api)),
             (
                 "console",
-                own(&settings.console_tls_cert, &settings.console_tls_key).await,
+                first_end(chain(&settings.console_tls_cert, &settings.console_tls_key).await),
             ),
             (
                 "peer",
-                own(&settings.peer_tls_cert, &settings.peer_tls_key).await,
+                first_end(chain(&settings.peer_tls_cert, &settings.peer_tls_key).await),
             ),
             (
                 "peer-ca",
@@ -67,6 +72,9 @@ impl Certificates {
     /// Takes over the certificates in `read`, and logs a new finding. Like the listeners, it keeps
     /// the former certificate while its files cannot be used.
     pub(super) fn update(&mut self, read: Self, now: CalendarMs) {
+        if read.by_use.contains_key("api") {
+            self.by_use.remove("api-ca");
+        }
         self.by_use.extend(read.by_use);
         self.peer_check = read.peer_check;
         let ClusterCheck {
@@ -134,18 +142,35 @@ async fn check_as_peers(settings: &Settings, state: &State) -> Option<ClusterChe
     ))
 }
 
-/// The validity of a certificate that matches its key.
-async fn own(certificate: &Option<PathBuf>, key: &Option<PathBuf>) -> Option<Range<i64>> {
-    let path = certificate.as_ref()?;
+/// The validity of each certificate in a chain, or nothing unless it matches its key.
+async fn chain(certificate: &Option<PathBuf>, key: &Option<PathBuf>) -> Vec<Range<i64>> {
+    let (Some(path), Some(key)) = (certificate, key.clone()) else {
+        return Vec::new();
+    };
     let files = TlsFiles {
         certificate: path.clone(),
-        key: key.clone()?,
+        key,
         ca: None,
     };
-    let parsed = external_file::access(path, move || files.read())
+    match external_file::access(path, move || files.read()).await {
+        Ok(Ok(parsed)) => parsed
+            .identity
+            .cert
+            .iter()
+            .filter_map(|der| validity(der))
+            .collect(),
+        Ok(Err(_)) | Err(_) => Vec::new(),
+    }
+}
+
+/// Clients refuse the API when its CA has expired.
+async fn api_authority(settings: &Settings) -> Option<Range<i64>> {
+    let certificate = settings.api_tls_cert.clone()?;
+    let find = move || evermint_process::input::authority_beside(&certificate);
+    let (_, der) = external_file::access(settings.api_tls_cert.as_ref()?, find)
         .await
-        .ok()?;
-    validity(parsed.ok()?.identity.cert.first()?)
+        .ok()??;
+    validity(&der)
 }
 
 /// While a CA is being replaced, its file also has the old one, so the latest expiry counts.

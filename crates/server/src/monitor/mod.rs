@@ -59,7 +59,7 @@ const ERASURE_MAX: Duration = Duration::from_secs(90 * 60);
 /// The checks of one replica.
 pub(crate) struct Monitor {
     node: Node,
-    settings: Settings,
+    pub(crate) settings: Settings,
     api: evermint_gateway::Metrics,
     /// The limit of the API's connections.
     connections_max: usize,
@@ -194,7 +194,7 @@ impl Monitor {
         checks.push(critical(
             "backups",
             self.backup_problem(),
-            "a backup needs a majority of the voters; if there is one, check `backup.directory`, its permissions and its free space",
+            "check `backup.directory` and `backup.remote`; the replica tries again every minute",
         ));
         checks.push(critical(
             "foreign-backups",

@@ -1,9 +1,12 @@
-//! Parses the TOML of a settings file. Errors name the place, but quote no line: it may contain a
-//! secret.
+//! Parses and edits the TOML of a settings file. Errors name the place, but quote no line: it may
+//! contain a secret.
 
 use anyhow::Result;
 use evermint_process::exit::usage;
 use toml::{Table, Value};
+use toml_edit::{DocumentMut, Item};
+
+use super::SECTIONS;
 
 /// Maximum length of a name, in bytes.
 const NAME_MAX: usize = 255;
@@ -37,6 +40,72 @@ pub(crate) fn table(text: &str) -> Result<Table> {
     })?;
     check_lengths("", &table)?;
     Ok(table)
+}
+
+/// The settings in `text` by their names: `listen` under `[api]` is `api_listen`.
+///
+/// # Errors
+/// If the text is not TOML.
+pub fn flat(text: &str) -> Result<Table> {
+    let mut flat = Table::new();
+    for (key, value) in table(text)? {
+        match value {
+            Value::Table(section) if SECTIONS.contains(&key.as_str()) => {
+                flat.extend(
+                    section
+                        .into_iter()
+                        .map(|(name, value)| (format!("{key}_{name}"), value)),
+                );
+            }
+            value => drop(flat.insert(key, value)),
+        }
+    }
+    Ok(flat)
+}
+
+/// The opposite of [`flat`].
+///
+/// # Errors
+/// As [`edited`].
+pub fn text(flat: &Table) -> Result<String> {
+    edited(
+        "",
+        flat.iter()
+            .map(|(name, value)| (name.as_str(), Some(value))),
+    )
+}
+
+/// Changes or removes settings where `text` has them, and keeps its comments.
+///
+/// # Errors
+/// If the text is not TOML.
+pub fn edited<'a>(
+    text: &str,
+    changes: impl IntoIterator<Item = (&'a str, Option<&'a Value>)>,
+) -> Result<String> {
+    table(text)?;
+    let mut document: DocumentMut = text.parse()?;
+    for (name, value) in changes {
+        let is_at_top = document.contains_key(name)
+            || name == "admin_token_file" && !document.contains_key("admin");
+        let (place, key) = match name.split_once('_') {
+            Some((section, key)) if SECTIONS.contains(&section) && !is_at_top => (
+                document.entry(section).or_insert_with(toml_edit::table),
+                key,
+            ),
+            _ => (document.as_item_mut(), name),
+        };
+        let place = place
+            .as_table_like_mut()
+            .ok_or_else(|| usage(format!("{name} is not in a section")))?;
+        match value {
+            Some(value) => {
+                *place.entry(key).or_insert(Item::None) = Item::Value(value.to_string().parse()?)
+            }
+            None => drop(place.remove(key)),
+        }
+    }
+    Ok(document.to_string())
 }
 
 /// The error for a value that does not fit its setting.

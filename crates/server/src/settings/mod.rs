@@ -43,6 +43,33 @@ const SECTIONS: [&str; 18] = [
 /// Settings that exist only in the file.
 pub const FILE_ONLY: &[&str] = &["cluster", "exec_commands"];
 
+/// How the names begin of the settings that a backup leaves out: those of a single host or of its
+/// keys, and those that are part of the state.
+#[rustfmt::skip]
+const OF_HOST: [&str; 17] = [
+    "admin_token_file", "api_advertise", "api_listen", "api_tls_", "backup_rclone", "bootstrap_expect", "cluster", "data_dir",
+    "insecure_", "join_token_file", "kek_", "leave", "peer_advertise", "peer_listen", "peer_tls_c", "peer_tls_key", "peers",
+];
+
+/// Whether a backup leaves this setting out.
+pub fn is_of_host(name: &str) -> bool {
+    OF_HOST.iter().any(|start| name.starts_with(start))
+}
+
+/// Whether this setting holds the paths of files that a replica reads.
+pub fn is_file(name: &str) -> bool {
+    let ends = ["_ca", "_cert", "_config", "_file", "_files", "_key"];
+    ends.iter().any(|end| name.ends_with(end))
+}
+
+/// Whether this setting holds the paths of files or directories.
+pub fn is_path(name: &str) -> bool {
+    is_file(name)
+        || ["_dir", "_dirs", "_directory"]
+            .iter()
+            .any(|end| name.ends_with(end))
+}
+
 /// Settings of which all or none are given.
 const TOGETHER: [&[&str]; 4] = [
     &["api_tls_cert", "api_tls_key"],
@@ -339,16 +366,27 @@ settings! {
     #[arg(long, value_name = "KIB", help_heading = "Store")]
     value store_log_kib: u64 = 65_536;
 
-    /// Directory for scheduled backups of this replica. It must exist. Without it, there are none.
+    /// Directory for scheduled backups of this replica, which must exist. Default: `backups` in the
+    /// data directory.
     #[arg(long, value_name = "DIR", help_heading = "Backups")]
     maybe backup_directory: PathBuf = None;
-    /// Time between two backups.
+    /// Time between two regular backups. An operator's change gets a further one within minutes.
     #[arg(long, value_name = "TIME", help_heading = "Backups")]
     value backup_every: Time = Time::secs(24 * 3_600);
-    /// Number of backups to keep. Older ones are deleted after a new one was written and verified.
+    /// Number of regular backups to keep, or 0 to make no backups. Older ones are deleted after a
+    /// new one was written and verified.
     #[arg(long, value_name = "N", help_heading = "Backups")]
     value backup_keep: usize = 7;
-
+    /// Where rclone copies each backup, such as backups:BUCKET/evermint for S3, Google Cloud Storage
+    /// or Azure. Nothing is deleted there.
+    #[arg(long, value_name = "REMOTE:PATH", help_heading = "Backups")]
+    maybe backup_remote: String = None;
+    /// The configuration file of rclone, which defines that remote. Default: rclone's own.
+    #[arg(long, value_name = "FILE", help_heading = "Backups")]
+    maybe backup_rclone_config: PathBuf = None;
+    /// The program rclone.
+    #[arg(long, value_name = "PROGRAM", help_heading = "Backups")]
+    value backup_rclone: PathBuf = "rclone".into();
 
     /// Settings of the whole cluster, for its first start.
     #[arg(skip)]
@@ -544,8 +582,18 @@ impl Settings {
         {
             return Err(usage(format!("oidc_issuer {problem}")));
         }
-        if self.backup_keep == 0 || self.backup_every.get().is_zero() {
-            return Err(usage("backup_keep and backup_every must not be 0"));
+        if self.backup_every.get().is_zero() {
+            return Err(usage("backup_every must not be 0"));
+        }
+        // Options in the remote can be secrets, which messages and the list of processes would show.
+        if self
+            .backup_remote
+            .as_ref()
+            .is_some_and(|remote| !remote.contains(':') || remote.contains('='))
+        {
+            return Err(usage(
+                "backup_remote must be REMOTE:PATH, without options; put those into rclone's configuration file",
+            ));
         }
         for (name, line) in &self.exec_commands {
             let wrong = |problem| usage(format!("exec.commands.{name} {problem}"));
@@ -561,6 +609,25 @@ impl Settings {
             )),
             Some(_) | None => self.check_network(),
         }
+    }
+
+    /// The directory of this replica's scheduled backups.
+    pub fn backup_path(&self) -> PathBuf {
+        let given = self.backup_directory.clone();
+        given.unwrap_or_else(|| self.data_dir.join("backups"))
+    }
+
+    /// The text of a file with those settings that are neither defaults nor [of a host](is_of_host).
+    ///
+    /// # Errors
+    /// If a path is not UTF-8.
+    pub fn shared_text(&self) -> Result<String> {
+        let (mut given, defaults) = (
+            toml::Table::try_from(self)?,
+            toml::Table::try_from(Self::default())?,
+        );
+        given.retain(|name, value| !is_of_host(name) && defaults.get(name) != Some(value));
+        file::text(&given)
     }
 
     /// Authentication between replicas.

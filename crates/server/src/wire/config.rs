@@ -88,6 +88,7 @@ pub(crate) fn node(
     config.peers.clone_from(&settings.peers);
     config.bootstrap = Some(evermint_replica::BootstrapConfig {
         expect: settings.bootstrap_expect.or(settings.former.expect()),
+        is_vetoed: false,
         settings: settings.cluster.clone(),
         data_key: FIRST_DATA_KEY,
         wrapped: keyring.first_data_key()?,

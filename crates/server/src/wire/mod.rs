@@ -36,7 +36,7 @@ pub(crate) use remedy::explain;
 use services::{Outbound, Services};
 use tokio::sync::watch;
 
-pub use crate::new_cluster as restart;
+use crate::backups::search::earlier_cluster;
 use crate::probes::Admin;
 use crate::settings::Settings;
 
@@ -91,14 +91,13 @@ impl RunningReplica {
         let listener = listeners::api(&settings).await?;
         let api_addr = listener.local_addr().context("the API's address")?;
 
-        let node_config = config::node(&settings, &keyring, api_addr)?;
+        let mut node_config = config::node(&settings, &keyring, api_addr)?;
         if Node::is_new(&settings.data_dir) {
-            let may_bootstrap = node_config
-                .bootstrap
-                .as_ref()
-                .is_some_and(|bootstrap| bootstrap.expect.is_some());
-            if node_config.peers.is_empty() && !may_bootstrap {
-                return Err(remedy::no_cluster(&settings));
+            let bootstrap = node_config.bootstrap.as_mut();
+            match bootstrap.filter(|bootstrap| bootstrap.expect.is_some()) {
+                Some(bootstrap) => bootstrap.is_vetoed = had_cluster(&settings).await,
+                None if settings.peers.is_empty() => return Err(remedy::no_cluster(&settings)),
+                None => {}
             }
             evermint_actors::Journal::create(&settings.data_dir.join(JOURNAL))?;
         }
@@ -200,6 +199,18 @@ impl RunningReplica {
 
         // Dropping its last clone stops the node like a crash.
     }
+}
+
+/// Whether backups show that a new cluster would take the place of a lost one.
+async fn had_cluster(settings: &Settings) -> bool {
+    let found = earlier_cluster(settings, |problem| tracing::warn!("{problem}")).await;
+    if let Some(found) = &found {
+        tracing::warn!(
+            "this replica joins a cluster, but starts none, because {found}; if all data is lost, \
+             restore it (docs/guides/operations.md); to start empty, move the backups away"
+        );
+    }
+    found.is_some()
 }
 
 /// Reads the configured key-encryption keys.

@@ -5,13 +5,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::Result;
 use async_trait::async_trait;
 use evermint_actors::Responses;
 use evermint_core::attachment::Narrowing;
 use evermint_core::audit::Origin;
-use evermint_core::command::Refusal;
+use evermint_core::command::{Refusal, RemoveReplica};
 use evermint_core::credential::RefreshConfig;
 use evermint_core::field::FieldError;
 use evermint_core::id::{CredentialId, Name, Position, ReplicaId, TicketId, Workspace};
@@ -28,6 +29,7 @@ use evermint_replica::{Error, Node, Status};
 use evermint_seal::Keyring;
 use tokio::sync::watch;
 
+use crate::backups;
 use crate::monitor::Monitor;
 
 /// Checks refresh configurations for the gateway, with the minter.
@@ -124,9 +126,9 @@ impl ClusterControl for Control {
     async fn remove_replica(
         &self,
         by: Option<Origin>,
-        replica: ReplicaId,
+        removal: RemoveReplica,
     ) -> Result<bool, ControlError> {
-        match self.node.remove_replica(by, replica).await {
+        match self.node.remove_replica(by, removal).await {
             Ok(()) => Ok(true),
             Err(Error::Refused(Refusal::NotFound(_))) => Ok(false),
             Err(error) => Err(refused(error)),
@@ -169,8 +171,17 @@ impl ClusterControl for Control {
         }));
     }
 
+    fn backup_retention(&self) -> Duration {
+        let settings = &self.monitor.settings;
+        let keep = u32::try_from(settings.backup_keep).unwrap_or(u32::MAX);
+        settings.backup_every.get().saturating_mul(keep)
+    }
+
     fn backup(&self, state: Arc<State>) -> Result<BackupPieces, String> {
-        let pieces = evermint_replica::backup(state, &self.keyring).map_err(|e| e.to_string())?;
+        let source =
+            backups::source(&self.monitor.settings, &self.node).map_err(|e| e.to_string())?;
+        let pieces =
+            evermint_replica::backup(state, &source, &self.keyring).map_err(|e| e.to_string())?;
         Ok(Box::new(
             pieces.map(|piece| piece.map_err(|e| e.to_string())),
         ))

@@ -86,7 +86,7 @@ impl Services<'_> {
 
         let export = self.background(parts);
         let monitor = self.observe(parts, probes, export.clone());
-        self.backups(parts, &monitor);
+        self.backups(parts, &monitor)?;
 
         let admin_token = admin.as_ref().map(AdminTokenFile::token);
         self.compare_settings(parts, &monitor, admin_token.clone());
@@ -160,9 +160,9 @@ impl Services<'_> {
         parts.spawn_on_own_threads("the actors", "evermint-actors", actors)
     }
 
-    fn backups(&self, parts: &mut Parts, monitor: &Monitor) {
-        let Some(schedule) = BackupSchedule::new(self.settings, self.node, self.keyring) else {
-            return;
+    fn backups(&self, parts: &mut Parts, monitor: &Monitor) -> Result<()> {
+        let Some(schedule) = BackupSchedule::new(self.settings, self.node, self.keyring)? else {
+            return Ok(());
         };
         let finding = monitor.foreign_backups.clone();
         parts.until_stop(
@@ -174,6 +174,7 @@ impl Services<'_> {
         parts.until_stop("the scheduled backups", schedule, move |schedule| {
             schedule.run(stop.clone())
         });
+        Ok(())
     }
 
     /// Starts the delivery of webhooks and the export of audit records. Returns the progress of the

@@ -1,7 +1,7 @@
 # shellcheck shell=sh
 # Gives a replica the data directory of a new cluster. It runs at every start of the pod, and acts once.
 #
-#   restore.sh volume|objectStorage|survivor BACKUP_NAME KEEP_DATA_AS
+#   restore.sh backup|survivor BACKUP_NAME|newest KEEP_DATA_AS
 #
 # It never deletes a data directory, and moves one only after its replacement is complete. A wrong key or a damaged
 # backup therefore changes nothing.
@@ -11,11 +11,14 @@ new=$data.new
 kept=$(dirname "$data")/$keep_data_as
 
 create() {
-    case $origin in
-        volume) evermint cluster restore "$EVERMINT_BACKUP_DIRECTORY/$backup" --data-dir "$1" ;;
-        objectStorage) evermint cluster restore "/tmp/$backup" --data-dir "$1" ;;
-        survivor) evermint cluster recover "$data" --data-dir "$1" ;;
-    esac
+    if [ "$origin" = survivor ]; then
+        evermint cluster recover "$data" --data-dir "$1"
+    else
+        directory=${EVERMINT_BACKUP_DIRECTORY:-$data/backups}
+        [ "$backup" != newest ] || backup=
+        [ ! -f "$directory/$backup" ] || backup=$directory/$backup
+        evermint cluster restore ${backup:+"$backup"} --data-dir "$1" --backup-directory "$directory"
+    fi
 }
 
 if [ -z "$keep_data_as" ]; then

@@ -5,6 +5,7 @@
 {{- $login := .Values.workloadLogin | default dict }}
 {{- $identity := .Values.hostIdentity | default dict }}
 {{- $backup := .Values.backup | default dict }}
+{{- $remote := ($backup.objectStorage | default dict).remote }}
 {{- $ingress := .Values.ingress | default dict -}}
 image: {{ include "evermint.image" . | quote }}
 imagePullPolicy: {{ .Values.image.pullPolicy }}
@@ -51,6 +52,11 @@ env:
   {{- if $backup.enabled }}
   - { name: EVERMINT_BACKUP_DIRECTORY, value: /var/backups/evermint }
   {{- end }}
+  {{- if $remote }}
+  - { name: EVERMINT_BACKUP_REMOTE, value: {{ $remote | quote }} }
+  - { name: EVERMINT_BACKUP_RCLONE, value: /opt/rclone/rclone }
+  - { name: EVERMINT_BACKUP_RCLONE_CONFIG, value: /etc/rclone/rclone.conf }
+  {{- end }}
   {{- if and $ingress.enabled (not (regexMatch "(?m)^[^#]*public_url" .Values.config)) }}
   - { name: EVERMINT_LOGIN_PUBLIC_URL, value: {{ printf "https://%s" $ingress.host | quote }} }
   {{- end }}
@@ -72,6 +78,10 @@ volumeMounts:
   {{- end }}
   {{- if $backup.enabled }}
   - { name: backups, mountPath: /var/backups/evermint }
+  {{- end }}
+  {{- if $remote }}
+  - { name: rclone, mountPath: /etc/rclone, readOnly: true }
+  - { name: rclone-program, mountPath: /opt/rclone, readOnly: true }
   {{- end }}
   {{- if $identity.ibm }}
   - { name: ibm, mountPath: /var/run/secrets/tokens, readOnly: true }

@@ -44,13 +44,13 @@ spec:
       {{- end }}
       {{- $pod := dict "runAsNonRoot" true "runAsUser" 10001 "runAsGroup" 10001 "fsGroup" 10001 "seccompProfile" (dict "type" "RuntimeDefault") }}
       securityContext: {{- include "evermint.overridden" (list $pod .Values.podSecurityContext) | nindent 8 }}
-      {{- if or .Values.extraInitContainers $backup.restore $recovery.survivor }}
+      {{- if or .Values.extraInitContainers $storage.remote $backup.restore $recovery.survivor }}
       initContainers:
         {{- with .Values.extraInitContainers }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
-        {{- if and $backup.restore (eq (toString $backup.restoreFrom) "objectStorage") }}
-        {{- include "evermint.downloadContainer" . | nindent 8 }}
+        {{- if $storage.remote }}
+        {{- include "evermint.rcloneContainer" . | nindent 8 }}
         {{- end }}
         {{- if or $backup.restore $recovery.survivor }}
         {{- include "evermint.restoreContainer" . | nindent 8 }}
@@ -76,9 +76,6 @@ spec:
             httpGet: { path: /readyz, port: admin }
             periodSeconds: 5
             timeoutSeconds: 3
-        {{- if $storage.remote }}
-        {{- include "evermint.uploadContainer" . | nindent 8 }}
-        {{- end }}
         {{- with .Values.extraContainers }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
@@ -102,6 +99,7 @@ spec:
           persistentVolumeClaim: { claimName: {{ $backup.existingClaim | quote }} }
         {{- end }}
         {{- if $storage.remote }}
+        - { name: rclone-program, emptyDir: {} }
         - name: rclone
           secret: { secretName: {{ $storage.secretName | default "evermint-rclone" | quote }}, defaultMode: 0440 }
         {{- end }}

@@ -111,7 +111,11 @@ async fn removed(world: &Arc<World>, id: u64) -> Result<(), Missed> {
         .until("a replica is removed", MEMBERSHIP_TIMEOUT, || async {
             // If the first request succeeded without an answer, the repeated one fails.
             let ask = |channel| {
-                let request = RemoveReplicaRequest { replica: id };
+                let request = RemoveReplicaRequest {
+                    replica: id,
+                    allow_single_voter: true,
+                    give_up_grants: true,
+                };
                 let mut client = ClusterClient::new(channel);
                 async move { client.remove_replica(request).await }
             };

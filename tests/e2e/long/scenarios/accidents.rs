@@ -34,7 +34,11 @@ pub(super) async fn write(cluster: &Cluster, name: &str) -> Duration {
 }
 
 async fn remove(cluster: &Cluster, replica: u64) -> Result<bool, tonic::Status> {
-    let request = RemoveReplicaRequest { replica };
+    let request = RemoveReplicaRequest {
+        replica,
+        allow_single_voter: true,
+        give_up_grants: false,
+    };
     let call = async |channel| ClusterClient::new(channel).remove_replica(request).await;
     Ok(cluster.admin().attempt(call).await?.removed)
 }

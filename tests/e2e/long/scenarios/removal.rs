@@ -39,7 +39,11 @@ async fn remove_during_a_mint(is_leader: bool, asks_itself: bool) {
     idp.held(client, BOUND).await;
 
     let mut gateway = ClusterClient::new(admin.on(if asks_itself { removed } else { other }));
-    let removal = gateway.remove_replica(RemoveReplicaRequest { replica });
+    let removal = gateway.remove_replica(RemoveReplicaRequest {
+        replica,
+        allow_single_voter: true,
+        give_up_grants: false,
+    });
     let answer = async {
         let is_moved = |owner: &evermint_proto::v1::Owner| owner.replica != replica;
         credential

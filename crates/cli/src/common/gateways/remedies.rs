@@ -45,8 +45,7 @@ impl Login {
     pub(super) fn remedy(&self) -> String {
         match &self.token_file {
             Some(file) => format!(
-                "if {} is meant to have the admin token, copy the current one from the \
-                 admin_token_file of this replica",
+                "this replica does not accept the token in {}; if it should, see the replica's log",
                 evermint_files::shown(file)
             ),
             None if self.has_certificate => {

@@ -17,7 +17,7 @@ use evermint_files::{Placement, put_in_place};
 use evermint_process::exit::advised;
 use tempfile::NamedTempFile;
 
-pub(crate) use self::protected::{Content, kek_name};
+pub(crate) use self::protected::{Content, is_backup, kek_name};
 use crate::common::gateways::ClientArgs;
 
 /// A path that a command may replace.

@@ -112,6 +112,11 @@ pub(crate) fn kek_name(path: &Path) -> Option<String> {
     Some(Kek::from_file(path, FileAccess::Any).ok()?.name())
 }
 
+/// Whether a file begins like a backup.
+pub(crate) fn is_backup(path: &Path) -> bool {
+    read_start(path).is_ok_and(|start| start.expose().starts_with(BACKUP_MAGIC))
+}
+
 fn read_start(path: &Path) -> io::Result<Secret> {
     let start = evermint_files::read_from(File::open(path)?.take(TEXT_MAX as u64), TEXT_MAX)?;
     Ok(Secret::new(start.to_vec()))

@@ -159,6 +159,7 @@ impl Tx<'_> {
 
     /// Removes a replica from the state. Its tickets stay until the leader expires them.
     pub(super) fn remove_replica(&mut self, command: &RemoveReplica) -> Outcome {
+        crate::removal::check(self.state, command)?;
         let replica = command.replica;
         let removed = self.state.replicas.remove(&replica).is_some();
         if removed {

@@ -72,7 +72,7 @@ fn no_retry_begins_at_the_end_of_the_grace_period() {
 #[test]
 fn the_retry_comes_before_the_expiry_when_no_journal_can_bring_the_answer() {
     type History = fn(&World) -> Vec<Command>;
-    const REMOVE: Command = Command::RemoveReplica(RemoveReplica { replica: REPLICA });
+    const REMOVE: Command = Command::RemoveReplica(RemoveReplica::unconditional(REPLICA));
     let histories: [(History, bool); 5] = [
         (|w| vec![w.expire(2)], false),
         (|w| vec![w.fail(2, FailureClass::Unclear)], true),
@@ -98,6 +98,68 @@ fn the_retry_comes_before_the_expiry_when_no_journal_can_bring_the_answer() {
             assert_eq!(due(&w), expected, "history {n} at level {level}");
             let asks_for_replica = w.refresh().health().remedy.contains("start replica");
             assert_eq!(asks_for_replica, !is_lost, "history {n}");
+        }
+    }
+}
+
+#[test]
+fn a_replica_stays_while_its_journal_may_have_the_only_refresh_token() {
+    type History = fn(&mut World);
+    fn expired(w: &mut World) {
+        w.done(w.claim(2));
+        w.done(w.expire(2));
+    }
+    fn retried(w: &mut World) {
+        expired(w);
+        w.now = due(w);
+        w.done(w.claim(3));
+    }
+    let histories: [(History, bool); 6] = [
+        (|_| {}, false),
+        (|w| w.done(w.claim(2)), true),
+        (expired, true),
+        (
+            |w| {
+                w.done(w.claim(2));
+                w.done(w.fail(2, FailureClass::Unclear));
+            },
+            false,
+        ),
+        (
+            |w| {
+                retried(w);
+                w.done(w.fail(3, FailureClass::GrantRefused));
+            },
+            true,
+        ),
+        (
+            |w| {
+                expired(w);
+                w.now = due(w);
+                w.mint(3, "rt-3");
+            },
+            false,
+        ),
+    ];
+
+    for replay in [ReplayPolicy::Strict, ReplayPolicy::Safe] {
+        for (n, (history, holds_grant)) in histories.into_iter().enumerate() {
+            let mut w = World::new(replay);
+            w.mint(1, "rt-1");
+            history(&mut w);
+
+            let removal = RemoveReplica {
+                keeps_grants: true,
+                ..RemoveReplica::unconditional(REPLICA)
+            };
+            let outcome = w.propose(Command::RemoveReplica(removal));
+            let is_refused = matches!(outcome, Err(Refusal::HoldsGrants { .. }));
+            assert_eq!(
+                is_refused,
+                holds_grant && replay == ReplayPolicy::Strict,
+                "{n}, {replay:?}"
+            );
+            assert_eq!(w.state.replicas.contains_key(&REPLICA), is_refused);
         }
     }
 }
@@ -136,7 +198,9 @@ fn below_level_3_a_doubt_is_stored_and_timed_as_older_replicas_do() {
     assert_eq!(w.refresh().failures(), 0);
     let before = w.token().clone();
     w.done(w.fail(2, FailureClass::Unclear));
-    w.done(Command::RemoveReplica(RemoveReplica { replica: REPLICA }));
+    w.done(Command::RemoveReplica(RemoveReplica::unconditional(
+        REPLICA,
+    )));
     assert_eq!(*w.token(), before);
     let stored = [encode(&before), encode(&w.state.meta)].concat();
     let stored = String::from_utf8_lossy(&stored);

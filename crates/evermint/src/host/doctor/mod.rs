@@ -9,9 +9,9 @@ mod store;
 use std::process::ExitCode;
 
 use anyhow::Result;
-use evermint_cli::common::ListArgs;
 use evermint_cli::common::context::ClientContext;
 use evermint_cli::common::gateways::ClientArgs;
+use evermint_cli::common::{ListArgs, hints};
 use evermint_cli::context::GivenOptions;
 use evermint_cli::context::replica_list;
 use evermint_cli::doctor::view::{CheckLevel, CheckResults};
@@ -80,6 +80,7 @@ pub(crate) fn client_for(
     {
         own_api::complete(&mut client, given.has("gateway"), settings);
     }
+    hints::set_target(client.target(given));
     ClientContext::new(&client)
 }
 
@@ -99,7 +100,7 @@ pub(crate) async fn examine(
     let mut peer_certificate = None;
 
     // A machine with the cluster's key is a server, which runs no isolated commands.
-    if !settings.as_ref().is_ok_and(has_key) {
+    if settings.as_ref().is_ok_and(|given| !has_key(given)) {
         check_isolation(&mut findings);
     }
 

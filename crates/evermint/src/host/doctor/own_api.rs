@@ -2,13 +2,11 @@
 
 use std::fs::File;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream};
-use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use evermint_cli::common::gateways::ClientArgs;
-use evermint_process::input::certificates;
+use evermint_process::input::authority_beside;
 use evermint_server::settings::Settings;
-use x509_parser::parse_x509_certificate;
 
 /// The default of `--gateway`.
 const DEFAULT_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 7443);
@@ -29,7 +27,8 @@ pub(super) fn complete(client: &mut ClientArgs, has_gateway: bool, settings: &Se
     client.gateway = vec![url];
 
     if client.tls_ca.is_none() {
-        client.tls_ca = settings.api_tls_cert.as_deref().and_then(ca_beside);
+        let authority = settings.api_tls_cert.as_deref().and_then(authority_beside);
+        client.tls_ca = authority.map(|(file, _)| file);
     }
 
     // Without these two, the command would fail before it has checked the host.
@@ -66,22 +65,4 @@ fn local_address(settings: &Settings) -> SocketAddr {
         }
         address => address,
     }
-}
-
-/// The file `ca.crt` beside a certificate, as `cluster prepare` and cert-manager write it, if it has
-/// that certificate's issuer. No setting names the API's CA, because a replica does not need it.
-fn ca_beside(certificate: &Path) -> Option<PathBuf> {
-    let file = certificate.with_file_name("ca.crt");
-    let (chain, authorities) = (certificates(certificate).ok()?, certificates(&file).ok()?);
-
-    for der in &chain {
-        let (_, issued) = parse_x509_certificate(der).ok()?;
-        for der in &authorities {
-            let (_, authority) = parse_x509_certificate(der).ok()?;
-            if authority.subject() == issued.issuer() {
-                return Some(file);
-            }
-        }
-    }
-    None
 }

@@ -7,22 +7,36 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
 use evermint_cli::context::prepared::{
-    ADMIN_TOKEN, CA_CERTIFICATE, CA_KEY, INSTALL_SCRIPT, host_folders,
+    ADMIN_TOKEN, CA_CERTIFICATE, CA_KEY, INSTALL_SCRIPT, KEK, RCLONE_CONFIG, host_folders,
 };
+use evermint_core::cluster_ca::sha256;
 use evermint_files::{Placement, TEXT_MAX, write_atomically};
 use evermint_process::exit::advised;
 use evermint_server::key_file;
 
 use super::certificates::{Authority, Issued};
 use super::host::Host;
+use super::settings::SharedSettings;
 
-pub(super) const KEK: &str = "kek";
-/// The settings from `--config`.
+/// The earlier key-encryption key, while the hosts need it.
+pub(super) const FORMER_KEK: &str = "kek.former";
+/// The settings from `--config` and `--set`.
 pub(super) const SETTINGS: &str = "settings.toml";
 /// The names from `--name`, one per line.
 pub(super) const NAMES: &str = "names";
 
-const UNIT: &str = include_str!("../../../../../deploy/evermint.service");
+/// The files that a host gets if the directory has them, and the settings that name them.
+const OPTIONAL: [(&str, &str); 2] = [
+    (FORMER_KEK, "kek_former_file"),
+    (RCLONE_CONFIG, "backup_rclone_config"),
+];
+
+/// In a folder: the backup from which its host starts the cluster.
+const BACKUP: &str = "restore.backup";
+
+/// In a folder: a file for each earlier version of its files, named by the SHA-256 digest. The
+/// install script replaces only what is listed there.
+const EARLIER: &str = "earlier";
 
 pub(super) struct ClusterDirectory<'a>(pub(super) &'a Path);
 
@@ -105,28 +119,61 @@ impl ClusterDirectory<'_> {
         write_private(&self.file(name), text.as_bytes())
     }
 
+    /// Copies the file `source` to `name`, which can also be in a host's folder.
+    pub(super) fn copy(&self, source: &Path, name: &str) -> Result<()> {
+        let content = evermint_files::read(source, TEXT_MAX)
+            .with_context(|| format!("cannot read {}", source.display()))?;
+        write_private(&self.file(name), &content)
+    }
+
     /// Writes all that a host needs, and returns its folder. The CA's key is not part of it.
     pub(super) fn write_folder(
         &self,
         host: &Host,
         api: &Issued,
-        settings: &str,
+        settings: &SharedSettings,
+        backup: Option<&Path>,
         script: &str,
     ) -> Result<PathBuf> {
         let folder = self.file(host.as_str());
         create_private_directory(&folder)?;
+        record_earlier_files(&folder)?;
 
-        for name in [KEK, ADMIN_TOKEN, CA_CERTIFICATE] {
-            let source = self.file(name);
-            let content = evermint_files::read(&source, TEXT_MAX)
-                .with_context(|| format!("cannot read {}", source.display()))?;
-            write_private(&folder.join(name), &content)?;
+        for name in [FORMER_KEK, RCLONE_CONFIG, BACKUP] {
+            if folder.join(name).exists() {
+                fs::remove_file(folder.join(name))?;
+            }
         }
+        if let Some(backup) = backup {
+            fs::copy(backup, folder.join(BACKUP)).context("cannot copy the backup")?;
+        }
+
+        let optional = Vec::from_iter(
+            OPTIONAL
+                .into_iter()
+                .filter(|(name, _)| self.file(name).exists()),
+        );
+        for name in optional
+            .iter()
+            .map(|(name, _)| *name)
+            .chain([KEK, ADMIN_TOKEN, CA_CERTIFICATE])
+        {
+            self.copy(&self.file(name), &format!("{host}/{name}"))?;
+        }
+        let of_files = optional.iter().map(|(name, setting)| {
+            (
+                (*setting).to_owned(),
+                format!("/etc/evermint/{name}").into(),
+            )
+        });
         for (name, text) in [
-            ("api.key", api.key.as_str()),
+            ("api.key", &api.key),
             ("api.crt", &api.certificate),
-            ("evermint.toml", settings),
-            ("evermint.service", UNIT),
+            (
+                "evermint.toml",
+                &settings.file_for(host, of_files.collect())?,
+            ),
+            ("evermint.service", &settings.needs.unit()),
         ] {
             write_private(&folder.join(name), text.as_bytes())?;
         }
@@ -137,6 +184,29 @@ impl ClusterDirectory<'_> {
             .with_context(|| format!("cannot write {}", path.display()))?;
         Ok(folder)
     }
+}
+
+/// Adds the present files of a folder to [`EARLIER`]. Only the settings keep their content.
+fn record_earlier_files(folder: &Path) -> Result<()> {
+    for name in [
+        "evermint.toml",
+        "evermint.service",
+        ADMIN_TOKEN,
+        RCLONE_CONFIG,
+    ] {
+        let Ok(content) = evermint_files::read(&folder.join(name), TEXT_MAX) else {
+            continue;
+        };
+        let digest = String::from_iter(sha256(&content).map(|byte| format!("{byte:02x}")));
+        let kept = if name == "evermint.toml" {
+            &content[..]
+        } else {
+            &[]
+        };
+        create_private_directory(&folder.join(EARLIER))?;
+        write_private(&folder.join(EARLIER).join(format!("{digest}.{name}")), kept)?;
+    }
+    Ok(())
 }
 
 fn create_private_directory(path: &Path) -> Result<()> {

@@ -24,6 +24,12 @@ impl Host {
         self.0.contains(':')
     }
 
+    /// Whether it is an IPv6 address, or a name that has only such addresses.
+    pub(super) async fn needs_ipv6(&self) -> bool {
+        let addresses = tokio::net::lookup_host((self.as_str(), 0)).await;
+        addresses.is_ok_and(|mut all| all.all(|address| address.is_ipv6()))
+    }
+
     pub(super) fn as_str(&self) -> &str {
         &self.0
     }
@@ -34,6 +40,9 @@ impl FromStr for Host {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         if let Ok(address) = text.trim_matches(['[', ']']).parse::<IpAddr>() {
+            if address.is_unspecified() {
+                return Err("other hosts cannot connect to that address");
+            }
             return Ok(Self(address.to_string()));
         }
 
@@ -42,6 +51,8 @@ impl FromStr for Host {
             Err("separate the hosts with spaces")
         } else if name.ends_with('.') || DnsName::try_from(name.as_str()).is_err() {
             Err("expected only a host's name or IP address, without a scheme, a user or a port")
+        } else if name == "evermint" {
+            Err("its folder would have the name of the program; give the host's full name")
         } else {
             Ok(Self(name))
         }

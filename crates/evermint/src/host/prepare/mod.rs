@@ -7,33 +7,40 @@
 mod certificates;
 mod directory;
 mod host;
+mod keys;
+pub(crate) mod merge;
 mod settings;
+mod unit;
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context as _, Result};
 use certificates::Authority;
-use directory::{ClusterDirectory, KEK, NAMES, SETTINGS};
-use evermint_cli::common::gateways::{ClientArgs, Gateways};
+use directory::{ClusterDirectory, NAMES, SETTINGS};
+use evermint_cli::common::gateways::ClientArgs;
 use evermint_cli::common::out::Render;
-use evermint_cli::context::prepared::{ADMIN_TOKEN, CA_CERTIFICATE, CA_KEY, PreparedCluster};
+use evermint_cli::context::prepared::{
+    ADMIN_TOKEN, CA_CERTIFICATE, CA_KEY, KEK, PreparedCluster, RCLONE_CONFIG,
+};
 use evermint_core::id::Name;
 use evermint_core::suggest;
 use evermint_core::suggestion::{Suggestion, quoted};
 use evermint_core::time::millis;
+use evermint_core::version::FEATURE_LEVEL;
 use evermint_process::exit::{advised, usage};
+use evermint_process::input::read_file;
 use evermint_process::stdio::note;
-use evermint_proto::v1;
 use evermint_report::page::{Page, absolute};
-use evermint_seal::{FileAccess, Kek};
+use evermint_server::backups::search::Located;
+use evermint_server::settings::{Settings, file, is_of_host};
 use futures::future::join_all;
 use host::Host;
+use keys::KeyStatus;
 use serde::Serialize;
 use settings::SharedSettings;
 use tokio::time::timeout;
-use tonic::Code;
 
 pub(crate) const EXAMPLES: &str = "\
 Examples:
@@ -43,8 +50,12 @@ Examples:
       Adds a host to the cluster of the current context.
   evermint cluster prepare b
       Renews the certificate of a host, or prepares its replacement.
+  evermint cluster prepare --set limit.users=5000000
+      Changes a setting of all hosts. Their scripts also install a newer program.
+  evermint cluster prepare --restore
+      After all hosts were lost, prepares new ones from the newest backup in `backup.remote`.
 
---context names the context, which is `team` by default. Existing keys are never replaced.";
+--context names the context, which is `team` by default.";
 
 const SCRIPT: &str = include_str!("install.sh");
 
@@ -54,7 +65,8 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(clap::Args, Debug)]
 pub struct PrepareArgs {
     /// Names or IP addresses at which both the clients and the other hosts reach each host.
-    #[arg(required = true, value_name = "HOST")]
+    /// Default: all hosts of the cluster.
+    #[arg(value_name = "HOST")]
     hosts: Vec<Host>,
     /// Add these new hosts to the cluster of the current context, and give them its keys.
     #[arg(long)]
@@ -71,6 +83,24 @@ pub struct PrepareArgs {
     /// them too.
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
+    /// Change one of those settings, such as issuers.allow_networks=10.20.0.0/16 (repeatable).
+    /// Without a value, it gets its default.
+    #[arg(long = "set", value_name = "NAME=VALUE")]
+    assignments: Vec<String>,
+    /// The configuration file of rclone for all hosts, which defines the remote in `backup.remote`.
+    #[arg(long, value_name = "FILE")]
+    rclone_config: Option<PathBuf>,
+    /// Replace the key-encryption key. The directory keeps the old one, for older backups.
+    #[arg(long, conflicts_with_all = ["hosts", "restore"])]
+    new_kek: bool,
+    /// Replace the admin token.
+    #[arg(long, conflicts_with = "hosts")]
+    new_admin_token: bool,
+    /// Let the first host start from this backup, with its settings and a new admin token. Default:
+    /// the newest one in `backup.remote`.
+    #[arg(long, value_name = "BACKUP")]
+    #[expect(clippy::option_option, reason = "clap's form of an optional value")]
+    restore: Option<Option<PathBuf>>,
 }
 
 /// The result of the command.
@@ -82,9 +112,11 @@ struct Prepared {
     hosts: Vec<PreparedHost>,
     #[serde(skip)]
     is_current: bool,
-    /// Whether the keys were created by this run.
+    /// Whether the first host has to create the cluster.
     #[serde(skip)]
-    is_new: bool,
+    is_first: bool,
+    #[serde(skip)]
+    has_new_keys: bool,
 }
 
 #[derive(Serialize)]
@@ -105,101 +137,234 @@ impl PrepareArgs {
         let directory = ClusterDirectory(&cluster.directory);
 
         // Read and check everything before the first file is written.
-        let named = self.distinct_hosts()?;
+        let named = self.named_hosts(&directory)?;
         let all = BTreeSet::from_iter(directory.hosts().into_iter().chain(named.clone()));
         let all = Vec::from_iter(all);
-        let (settings_text, settings) = self.settings(&directory, &all)?;
+        let stored_text = directory.text(SETTINGS)?;
+        let (mut text, mut settings) = self.settings(&stored_text, &directory, &all).await?;
         let names = self.names(&directory)?;
-        let urls = |hosts: &[Host]| Vec::from_iter(hosts.iter().map(|host| settings.url(host)));
+        let urls = |settings: &SharedSettings, hosts: &[Host]| {
+            Vec::from_iter(hosts.iter().map(|host| settings.url(host)))
+        };
 
-        let is_new = directory.is_new();
+        let (is_new, has_kek) = (directory.is_new(), directory.file(KEK).exists());
         if self.add && is_new {
             return Err(usage(format!(
                 "--add needs an existing cluster, and {} has none; name it with --context or --out",
                 cluster.directory.display()
             )));
         }
-        let is_chosen = self.add || self.out.is_some() || is_context_given;
+        let is_chosen =
+            self.add || self.restore.is_some() || self.out.is_some() || is_context_given;
         if !is_new && !is_chosen && !directory.hosts().iter().any(|host| named.contains(host)) {
             return Err(unknown_hosts(&cluster.context, &named));
         }
 
-        let mut is_running = false;
-        if is_new {
+        let (status, is_running) = if is_new {
             directory.refuse_used_folders(&named)?;
             cluster.refuse_existing_context()?;
-            warn_of_running_hosts(&named, &settings).await;
-            directory.create_keys()?;
+            (
+                KeyStatus::Unknown,
+                finds_cluster(&named, &settings, has_kek).await,
+            )
         } else {
             directory.require_keys()?;
-            is_running = check_keys(&directory, urls(&all), client).await?;
+            let status = directory.key_status(urls(&settings, &all), client).await?;
+            (status, status != KeyStatus::Unknown)
+        };
+        self.check_status(status, is_new, &directory)?;
+
+        let mut backup = None;
+        if let Some(wanted) = &self.restore {
+            let found = self
+                .find_backup(wanted.as_deref(), &settings, &directory)
+                .await?;
+            if let Some(shared) = directory.open_backup(&found).await? {
+                let of_host = file::flat(&text)?
+                    .into_iter()
+                    .filter(|(name, _)| is_of_host(name));
+                let restored =
+                    file::text(&file::flat(&shared)?.into_iter().chain(of_host).collect())?;
+                (text, settings) = self.settings(&restored, &directory, &all).await?;
+            }
+            note(&format!("{} will start from {}", named[0], found.origin));
+            backup = Some(found);
+        }
+
+        if is_new {
+            directory.create_keys()?;
         }
         let ca = Authority::read(&directory.file(CA_CERTIFICATE), &directory.file(CA_KEY))?;
-
-        if self.config.is_some() {
-            directory.write(SETTINGS, &settings_text)?;
-            if is_running {
-                note(
-                    "hosts that are already installed keep their settings; edit /etc/evermint/evermint.toml there",
-                );
-            }
-        }
-        if !self.names.is_empty() {
-            let lines = String::from_iter(names.iter().map(|name| format!("{name}\n")));
-            directory.write(NAMES, &lines)?;
+        self.store(&directory, status, &names)?;
+        if text != stored_text {
+            directory.write(SETTINGS, &text)?;
         }
 
+        let exists = is_running || backup.is_some();
         let mut hosts = Vec::new();
-        for (rank, host) in (0..).zip(&all).filter(|(_, host)| named.contains(host)) {
+        for host in &named {
             let others = Vec::from_iter(all.iter().filter(|other| *other != host).cloned());
             let script = SCRIPT
                 .replace("@OWN@", &settings.url(host))
-                .replace("@OTHERS@", &urls(&others).join(","))
-                .replace("@CLUSTER_EXISTS@", &is_running.to_string());
-            let api = ca.issue(host, &names, rank)?;
+                .replace("@OTHERS@", &urls(&settings, &others).join(","))
+                .replace("@CLUSTER_EXISTS@", &exists.to_string())
+                .replace("@VERSION@", env!("CARGO_PKG_VERSION"))
+                .replace("@LEVEL@", &FEATURE_LEVEL.to_string())
+                .replace(": @CHECKS@", &settings.needs.checks());
+            let rank = all.iter().take_while(|other| *other != host).count();
+            let api = ca.issue(host, &names, u32::try_from(rank)?)?;
+            let backup = backup
+                .as_ref()
+                .filter(|_| hosts.is_empty())
+                .map(|found| found.path.as_path());
             hosts.push(PreparedHost {
                 host: host.to_string(),
-                folder: directory.write_folder(host, &api, &settings.file_for(host), &script)?,
+                folder: directory.write_folder(host, &api, &settings, backup, &script)?,
                 certificate_expires_at_ms: millis(api.expires_at.duration_since(UNIX_EPOCH)?),
             });
         }
 
-        let registered = cluster.register(&urls(&named), &urls(&all))?;
+        let registered = cluster.register(&urls(&settings, &named), &urls(&settings, &all))?;
         client.output.show(&Prepared {
             directory: cluster.directory.clone(),
             context: cluster.context.clone(),
             gateways: registered.gateways,
             hosts,
             is_current: registered.is_current,
-            is_new,
+            is_first: is_new && !exists,
+            has_new_keys: is_new || self.new_kek || self.new_admin_token || backup.is_some(),
         })
     }
 
-    fn distinct_hosts(&self) -> Result<Vec<Host>> {
-        let mut seen = BTreeSet::new();
-        match self.hosts.iter().find(|host| !seen.insert(*host)) {
-            Some(host) => Err(usage(format!("the host {host} is given twice"))),
-            None => Ok(self.hosts.clone()),
+    /// The hosts to prepare, sorted. There is at least one.
+    fn named_hosts(&self, directory: &ClusterDirectory<'_>) -> Result<Vec<Host>> {
+        let mut named = BTreeSet::new();
+        if let Some(host) = self
+            .hosts
+            .iter()
+            .find(|host| !named.insert((*host).clone()))
+        {
+            return Err(usage(format!("the host {host} is given twice")));
         }
+        if named.is_empty() {
+            named.extend(directory.hosts());
+        }
+        if named.is_empty() {
+            let problem = format!(
+                "{} has no hosts yet; name them, as in {}",
+                directory.0.display(),
+                suggest!("cluster prepare a b c")
+            );
+            return Err(usage(problem));
+        }
+        Ok(Vec::from_iter(named))
     }
 
-    /// The settings from `--config` or from an earlier run, as text and checked.
-    fn settings(
+    /// The settings in `--config`, or else the `earlier` ones, after `--set`: as text, and checked.
+    async fn settings(
         &self,
+        earlier: &str,
         directory: &ClusterDirectory<'_>,
         hosts: &[Host],
     ) -> Result<(String, SharedSettings)> {
-        let (path, text) = match &self.config {
-            Some(path) => {
-                let text = evermint_files::read_text(path, evermint_files::TEXT_MAX)
-                    .map_err(|error| usage(format!("cannot read {}: {error}", path.display())))?;
-                (path.clone(), text.to_string())
-            }
-            None => (directory.file(SETTINGS), directory.text(SETTINGS)?),
+        let (path, mut text) = match &self.config {
+            Some(path) => (path.clone(), read_file(path)?),
+            None => (directory.file(SETTINGS), earlier.to_owned()),
         };
-        let settings = SharedSettings::parse(&text, hosts);
-        let settings = settings.with_context(|| format!("in {}", path.display()))?;
+        let place = || format!("in {}", path.display());
+        file::flat(&text).with_context(place)?;
+        for assignment in &self.assignments {
+            text = settings::assign(&text, assignment)?;
+        }
+        let families = timeout(PROBE_TIMEOUT, join_all(hosts.iter().map(Host::needs_ipv6))).await;
+        if hosts.iter().any(Host::is_ipv6) || families.is_ok_and(|needs| needs.contains(&true)) {
+            text = settings::with_ipv6(&text)?;
+        }
+
+        let settings = SharedSettings::parse(&text, hosts).with_context(place)?;
         Ok((text, settings))
+    }
+
+    /// Refuses options that do not fit the state of the cluster.
+    fn check_status(
+        &self,
+        status: KeyStatus,
+        is_new: bool,
+        directory: &ClusterDirectory<'_>,
+    ) -> Result<()> {
+        if self.restore.is_some() && status != KeyStatus::Unknown {
+            return Err(advised(
+                "a replica of this cluster is running, and a restore would create a second cluster",
+                "replace the lost hosts instead; to return to a backup, stop all replicas first",
+            ));
+        }
+        if self.new_kek && status != KeyStatus::Current {
+            return Err(advised(
+                "a new key needs a running cluster that has the present keys of this directory",
+                format!(
+                    "install all hosts, and wait until {} shows no other key as needed",
+                    suggest!("keys status")
+                ),
+            ));
+        }
+        match status {
+            KeyStatus::TokenRefused => note(&format!(
+                "warning: the cluster refuses {}; install all hosts if that token is new, or else \
+                 copy the current one there from /etc/evermint/admin-token on a host",
+                directory.file(ADMIN_TOKEN).display()
+            )),
+            KeyStatus::Unknown if !is_new && self.restore.is_none() => {
+                note("no replica has responded, so the keys were not compared with the cluster's");
+            }
+            KeyStatus::Unknown | KeyStatus::Replacing | KeyStatus::Current => {}
+        }
+        Ok(())
+    }
+
+    async fn find_backup(
+        &self,
+        wanted: Option<&Path>,
+        shared: &SharedSettings,
+        directory: &ClusterDirectory<'_>,
+    ) -> Result<Located> {
+        let stored = Some(directory.file(RCLONE_CONFIG)).filter(|file| file.exists());
+        let places = Settings {
+            backup_directory: Some(directory.0.to_owned()),
+            backup_remote: shared.resolved.backup_remote.clone(),
+            backup_rclone_config: self.rclone_config.clone().or(stored),
+            ..Settings::default()
+        };
+        Located::find(&places, wanted).await
+    }
+
+    /// Writes the files and the keys that the options ask for.
+    fn store(
+        &self,
+        directory: &ClusterDirectory<'_>,
+        status: KeyStatus,
+        names: &[Host],
+    ) -> Result<()> {
+        if let Some(path) = &self.rclone_config {
+            directory.copy(path, RCLONE_CONFIG)?;
+        }
+        if !self.names.is_empty() {
+            directory.write(
+                NAMES,
+                &String::from_iter(names.iter().map(|name| format!("{name}\n"))),
+            )?;
+        }
+        if status == KeyStatus::Current {
+            directory.retire_former_kek()?;
+        }
+        if self.new_kek {
+            directory.replace_kek()?;
+        }
+
+        // The saved directory may have a token that was replaced since, because it had leaked.
+        if self.new_admin_token || self.restore.is_some() {
+            directory.replace_secret(ADMIN_TOKEN)?;
+        }
+        Ok(())
     }
 
     /// The names from `--name` and from earlier runs.
@@ -230,73 +395,23 @@ fn unknown_hosts(context: &str, hosts: &[Host]) -> anyhow::Error {
     )
 }
 
-/// New keys do not fit a cluster that is already running on these hosts.
-async fn warn_of_running_hosts(hosts: &[Host], settings: &SharedSettings) {
+/// Whether a directory that has only the KEK is made again for a cluster that runs on these hosts.
+/// Without the KEK, it warns that the new one will not fit that cluster.
+async fn finds_cluster(hosts: &[Host], settings: &SharedSettings, has_kek: bool) -> bool {
     let probes = hosts.iter().map(async |host| {
         let address = settings.api_address(host);
         let connected = timeout(PROBE_TIMEOUT, evermint_cli::doctor::connect(&address)).await;
         matches!(connected, Ok(Ok(()))).then_some(address)
     });
-    if let Some(address) = join_all(probes).await.into_iter().flatten().next() {
+    let running = join_all(probes).await.into_iter().flatten().next();
+    if let Some(address) = running.as_ref().filter(|_| !has_kek) {
         note(&format!(
             "warning: a server is already running at {address}, but these folders are for a new \
              cluster with new keys; to prepare a host of an existing cluster, give that cluster's \
              directory with --out"
         ));
     }
-}
-
-/// Compares the directory's KEK and admin token with those of the cluster, which may have replaced
-/// them. Returns whether the cluster has responded.
-async fn check_keys(
-    directory: &ClusterDirectory<'_>,
-    gateway: Vec<String>,
-    client: &ClientArgs,
-) -> Result<bool> {
-    let (kek_file, token_file) = (directory.file(KEK), directory.file(ADMIN_TOKEN));
-    let kek = Kek::from_file(&kek_file, FileAccess::Any)
-        .with_context(|| format!("cannot use {}", kek_file.display()))?;
-    let gateways = Gateways::new(&ClientArgs {
-        gateway,
-        tls_ca: Some(directory.file(CA_CERTIFICATE)),
-        admin_token_file: Some(token_file.clone()),
-        deadline: client.deadline,
-        ..ClientArgs::default()
-    })?;
-
-    let call = gateways.read_unless(Code::Unauthenticated, v1::GetKeyStatusRequest::default());
-    let keks = match timeout(PROBE_TIMEOUT, call).await {
-        Ok(Ok(Some(status))) => status.keks,
-        Ok(Ok(None)) => {
-            note(&format!(
-                "warning: the cluster refuses {}, so a new host cannot join with it; copy the \
-                 current token there from /etc/evermint/admin-token on a host, and run this \
-                 command again",
-                token_file.display()
-            ));
-            return Ok(true);
-        }
-        Ok(Err(_)) | Err(_) => {
-            note("no replica has responded, so the keys were not compared with the cluster's");
-            return Ok(false);
-        }
-    };
-
-    match keks
-        .iter()
-        .find(|key| key.data_keys > 0 && key.name != kek.name())
-    {
-        Some(needed) => Err(advised(
-            format!(
-                "{} is the key {}, but the cluster uses the key {}",
-                kek_file.display(),
-                kek.name(),
-                needed.name
-            ),
-            "move that file to a safe place for older backups, and copy the current key there from /etc/evermint/kek on a host; if the key is being replaced, finish that first",
-        )),
-        None => Ok(true),
-    }
+    running.is_some() && has_kek
 }
 
 impl Render for Prepared {
@@ -321,7 +436,7 @@ impl Render for Prepared {
                 "it is not the current context; {command} makes it so"
             ));
         }
-        if self.is_new {
+        if self.has_new_keys {
             page.line(format!(
                 "keep a copy of {} in a safe place: without its kek, no backup can be restored",
                 self.directory.display()
@@ -337,13 +452,19 @@ impl Render for Prepared {
             } else {
                 format!("{host}:")
             };
-            let flag = if self.is_new && index == 0 {
+            let flag = if self.is_first && index == 0 {
                 " --new-cluster"
             } else {
                 ""
             };
+            // A host that fails must keep the next one from restarting.
+            let then = if index + 1 < self.hosts.len() {
+                " &&"
+            } else {
+                ""
+            };
             page.line(format!(
-                "  scp -r \"$(command -v evermint)\" {} {target} && ssh -t {host} sudo sh {host}/install{flag}",
+                "  scp -r \"$(command -v evermint)\" {} {target} && ssh -t {host} sudo sh {host}/install{flag}{then}",
                 quoted(&folder)
             ));
         }

@@ -103,8 +103,12 @@ impl Cluster for Services {
             let problem = "must be the id of a replica, which starts at 1";
             return Err(error::invalid_field("replica", problem).into());
         }
-        let replica = ReplicaId(request.replica);
-        let removed = self.operations.remove_replica(&call, replica).await?;
+        let removal = evermint_core::command::RemoveReplica {
+            replica: ReplicaId(request.replica),
+            keeps_grants: !request.give_up_grants,
+            keeps_voters: !request.allow_single_voter,
+        };
+        let removed = self.operations.remove_replica(&call, removal).await?;
         Ok(Response::new(v1::RemoveReplicaResponse { removed }))
     }
 
@@ -241,6 +245,7 @@ fn encode_status(status: &ClusterStatus, replica: &ReplicaState) -> v1::GetClust
         server_time_ms: replica.date().0,
         version: replica.limits.version.to_owned(),
         feature_level: state.meta.feature_level,
+        backup_retention_ms: millis(status.backup_retention),
         deleted_position: Some(state.meta.destroyed.0),
     }
 }

@@ -14,8 +14,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use evermint_core::cluster_ca::{JoinTokenId, PinnedJoinToken, sha256};
-use evermint_core::command::RecordBackup;
 use evermint_core::command::{Command, CreateJoinToken};
+use evermint_core::command::{RecordBackup, RemoveReplica};
 use evermint_core::id::ReplicaId;
 use evermint_core::secret::Secret;
 use evermint_core::settings::Settings;
@@ -40,6 +40,7 @@ pub(crate) struct ClusterStatus {
     /// The hash of the state, which is equal on all replicas at the same position; only if
     /// requested.
     pub(crate) state_hash: Option<u64>,
+    pub(crate) backup_retention: Duration,
 }
 
 /// A token that admits one replica.
@@ -69,6 +70,7 @@ impl Operations {
             raft: self.ports.control.status(),
             state,
             state_hash,
+            backup_retention: self.ports.control.backup_retention(),
         })
     }
 
@@ -102,12 +104,12 @@ impl Operations {
     pub(crate) async fn remove_replica(
         &self,
         call: &Call,
-        replica: ReplicaId,
+        removal: RemoveReplica,
     ) -> Result<bool, Error> {
         let permit = call.require(Role::Admin, RoleTarget::Everywhere)?;
         self.replica.admit_writer().await?;
         let control = &self.ports.control;
-        let removed = control.remove_replica(Some(permit.origin()), replica).await;
+        let removed = control.remove_replica(Some(permit.origin()), removal).await;
         Ok(removed?)
     }
 

@@ -370,7 +370,12 @@ pub(super) const ACTS: &[Act] = &[
     }),
     cluster_act("Cluster/RemoveReplica", &[Change], |now| {
         let newest = now.state.replicas.keys().max().unwrap();
-        v1::RemoveReplicaRequest { replica: newest.0 }.encode_to_vec()
+        v1::RemoveReplicaRequest {
+            replica: newest.0,
+            allow_single_voter: false,
+            give_up_grants: false,
+        }
+        .encode_to_vec()
     }),
     cluster_act("Cluster/CreateJoinToken", &[Change, ReturnSecret], |_| {
         Vec::new()

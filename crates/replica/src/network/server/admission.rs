@@ -35,6 +35,7 @@ impl Admission for ServerState {
             installation: self.installation.0.to_be_bytes().to_vec().into(),
             peer_address: self.peer_address.clone(),
             would_bootstrap: member.is_none() && self.may_bootstrap,
+            vetoes_bootstrap: self.vetoes_bootstrap,
             challenge: self.challenge.to_vec().into(),
             ..wire::HelloResponse::default()
         };

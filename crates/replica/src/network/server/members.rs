@@ -531,7 +531,7 @@ async fn receive(
                 assembly = added.map_err(bad)?;
             }
             Some(Part::Trailer(trailer)) => {
-                let whole = evermint_runtime::compute(move || assembly.finish(trailer));
+                let whole = evermint_runtime::compute(move || assembly.finish(&trailer));
                 let whole = whole.await.map_err(|e| Status::internal(e.to_string()))?;
                 return whole.map_err(bad);
             }

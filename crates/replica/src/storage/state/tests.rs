@@ -232,7 +232,7 @@ fn a_snapshot_has_packs_only_from_level_11_on_and_begins_with_the_level() {
 
         let mut assembly = Assembly::default();
         assembly.add(chunk.clone()).unwrap();
-        assert!(assembly.finish(*trailer).unwrap().0 == state);
+        assert!(assembly.finish(trailer).unwrap().0 == state);
     }
 }
 
@@ -252,7 +252,7 @@ fn a_snapshot_shares_the_unchanged_records_of_the_state_that_it_replaces() {
     };
     let mut assembly = Assembly::replacing(Arc::clone(&previous));
     assembly.add(chunk.clone()).unwrap();
-    let received = assembly.finish(*trailer).unwrap().0;
+    let received = assembly.finish(trailer).unwrap().0;
 
     assert!(*received == State::from_records(newer.records()).unwrap());
     for (id, credential) in &received.credentials {

@@ -98,7 +98,9 @@ fn replica(walk: &mut Walk<'_>) -> Option<ReplicaId> {
 fn add_replica(walk: &mut Walk<'_>) -> Option<Command> {
     if walk.state().replicas.len() >= REPLICAS_MAX {
         let replica = replica(walk)?;
-        return Some(Command::RemoveReplica(RemoveReplica { replica }));
+        return Some(Command::RemoveReplica(RemoveReplica::unconditional(
+            replica,
+        )));
     }
 
     let installation = InstallationId(walk.rng.id());
@@ -128,7 +130,9 @@ fn add_replica(walk: &mut Walk<'_>) -> Option<Command> {
 fn change_replica(walk: &mut Walk<'_>) -> Option<Command> {
     let replica = replica(walk)?;
     Some(match walk.rng.below(3) {
-        0 if walk.state().replicas.len() > 1 => Command::RemoveReplica(RemoveReplica { replica }),
+        0 if walk.state().replicas.len() > 1 => {
+            Command::RemoveReplica(RemoveReplica::unconditional(replica))
+        }
         1 => Command::DrainReplica(DrainReplica {
             replica,
             for_ms: 5_000,
