@@ -6,6 +6,7 @@ The tests run in order, and each continues with the cluster that the previous on
 import json
 import os
 import re
+import subprocess
 
 import podman
 import pytest
@@ -24,6 +25,7 @@ AGENT, *_ = blocks("agent.md", section="The sandbox's own token")
 DIRECTORY = ".config/evermint/clusters/team"
 TO_BUCKET = "--set backup.remote=backups:bucket/evermint --rclone-config rclone.conf"
 RCLONE = "rclone --config rclone.conf"
+OLD = subprocess.check_output([os.environ["EVERMINT_RELEASE_BIN"], "--version"], text=True).strip()
 
 
 class Team:
@@ -67,7 +69,12 @@ class Team:
     def paste(self, commands):
         return self.shell.run(f"exec </dev/null 2>&1\n{commands}")
 
-    def change(self, options, program="$(command -v evermint)", install=""):
+    def change(self, options):
+        output = self.try_change(options)
+        assert output.count("the replica serves at") == 3, output
+        return output
+
+    def try_change(self, options, program="$(command -v evermint)", install=""):
         line = CHANGE.replace("--set limit.users=5000000", options).replace("$(command -v evermint)", program)
         return self.paste(line.replace("/install", f"/install {install}"))
 
@@ -110,12 +117,12 @@ def uninterrupted(team):
 
 def test_one_host_is_upgraded_and_rolled_back(team, uninterrupted):
     team.paste(f"evermint cluster prepare a; scp -r bin/evermint {DIRECTORY}/a a:; ssh a sudo sh a/install")
-    assert team.on_each("evermint --version")[0] != "evermint 0.1.11"
+    assert team.on_each("evermint --version")[0] != OLD
 
     team.paste(f"scp -r old/evermint {DIRECTORY}/a a:")
     assert "add --roll-back" in team.paste("! ssh a sudo sh a/install")
     team.paste("ssh a sudo sh a/install --roll-back")
-    assert team.on_each("evermint --version") == ["evermint 0.1.11"] * 3
+    assert team.on_each("evermint --version") == [OLD] * 3
 
 
 def test_an_upgrade_keeps_a_hosts_own_setting_and_cannot_be_rolled_back(team, uninterrupted):
@@ -126,8 +133,8 @@ def test_an_upgrade_keeps_a_hosts_own_setting_and_cannot_be_rolled_back(team, un
     assert "# small host" in team.hosts.run("b", "cat /etc/evermint/evermint.toml")
 
     before = team.processes()
-    assert "below feature level" in team.change("", "old/evermint", "--roll-back")
-    assert "1 of 3 voters can fail" in team.change("")
+    assert "below feature level" in team.try_change("", "old/evermint", "--roll-back")
+    team.change("")
     assert team.processes() == before
 
 
@@ -143,16 +150,16 @@ def test_settings_that_the_unit_has_to_allow_work(team, uninterrupted):
 
 def test_a_wrong_change_stops_at_the_first_host_which_keeps_running(team, uninterrupted):
     before = team.processes()
-    assert "cannot read /etc/missing.crt" in team.change("--set api.client_ca=/etc/missing.crt")
+    assert "cannot read /etc/missing.crt" in team.try_change("--set api.client_ca=/etc/missing.crt")
     assert team.processes() == before
 
     # Only the replica notices that this file has no certificate.
-    assert "runs again with its previous" in team.change("--set api.client_ca=/etc/passwd")
+    assert "runs again with its previous" in team.try_change("--set api.client_ca=/etc/passwd")
     assert team.processes()[1:] == before[1:]
     wait_for("three voters", lambda: team.status().get("tolerated_failures") == 1)
 
     before = team.processes()
-    output = team.change("--set api.client_ca= --set limit.connections=5000")
+    output = team.try_change("--set api.client_ca= --set limit.connections=5000")
     assert "limit_connections was changed both" in output
     assert team.processes()[1:] == before[1:]
     team.change("--set limit.connections=")
@@ -162,7 +169,7 @@ def test_no_host_restarts_while_another_is_down(team, uninterrupted):
     team.hosts.run("c", "systemctl stop evermint")
     wait_for("the loss", lambda: team.status().get("tolerated_failures") == 0)
     before = team.processes()
-    assert "could cost the cluster its majority" in team.change("--set limit.users=77")
+    assert "could cost the cluster its majority" in team.try_change("--set limit.users=77")
     assert team.processes() == before
 
     team.hosts.run("c", "systemctl start evermint")
@@ -176,9 +183,9 @@ def test_the_admin_token_is_replaced_and_an_old_copy_of_the_directory_does_not_b
 
     team.paste("scp -r first-copy/a a:; ssh a sudo sh a/install")
     for host in "abc":
-        at_host = f"evermint provider list --context team --gateway https://{host}:7443"
-        wait_for("the new token", lambda at_host=at_host: team.shell.works(at_host))
-        assert not team.shell.works(f"{at_host} --admin-token-file first-copy/admin-token")
+        at_host = f"evermint provider list --gateway https://{host}:7443 --tls-ca ca.crt --admin-token-file"
+        team.shell.run(f"{at_host} {DIRECTORY}/admin-token")
+        assert not team.shell.works(f"{at_host} first-copy/admin-token")
 
 
 def test_the_kek_is_replaced(team, uninterrupted):

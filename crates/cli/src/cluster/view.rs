@@ -132,7 +132,7 @@ impl Render for v1::GetClusterStatusResponse {
             .replicas
             .iter()
             .filter_map(|replica| replica.last_backup_ms);
-        if let Some(newest) = backups.max() {
+        if let Some(newest) = backups.max().filter(|_| !is_one_line) {
             page.fields(&[("last backup", page.when(newest).into())]);
         }
         for warning in warnings(self, &hints::target()) {

@@ -67,7 +67,8 @@ evermint_metrics::metrics! {
         /// A check of background work or expiry, as in `evermint doctor`: 0 if it passes, 1 for a
         /// warning, 2 for a failure.
         check_status: IntGaugeVec = "evermint_check_status", "check";
-        /// Time until a certificate expires: `api`, `console`, `peer`, `peer-ca` or `client-ca`.
+        /// Time until a certificate or its chain expires: `api`, `console`, `peer`, `peer-ca` or
+        /// `client-ca`. `api-ca` is the rest of the API's chain, with `ca.crt` beside it.
         certificate_remaining: IntGaugeVec = "evermint_certificate_remaining_seconds", "certificate";
         /// When this replica made its newest scheduled backup; 0 if it has none.
         last_backup: IntGauge = "evermint_last_backup_timestamp_seconds";

@@ -58,7 +58,7 @@ fn merge(text: &str, prepared: &Table, earlier: &[Table]) -> Result<String> {
         } else {
             return Err(advised(
                 format!("{name} was changed both on this host and in the cluster's directory"),
-                "give both the same value: in /etc/evermint/evermint.toml, or with `evermint cluster prepare --set`",
+                "give both the same value: in /etc/evermint/evermint.toml, or with `evermint cluster prepare --set NAME=VALUE`",
             ));
         }
     }

@@ -372,7 +372,7 @@ pub(super) const ACTS: &[Act] = &[
         let newest = now.state.replicas.keys().max().unwrap();
         v1::RemoveReplicaRequest {
             replica: newest.0,
-            allow_single_voter: false,
+            allow_single_voter: true,
             give_up_grants: false,
         }
         .encode_to_vec()
