@@ -15,7 +15,8 @@ FROM debian:bookworm-slim
 RUN apt-get update \
     && apt-get install --yes --no-install-recommends ca-certificates \
     && rm -rf /var/lib/apt/lists/* \
-    && useradd --system --uid 10001 --home-dir /var/lib/evermint --create-home evermint
+    && useradd --system --uid 10001 --home-dir /var/lib/evermint --create-home evermint \
+    && install -d -m 700 -o evermint /var/backups/evermint
 COPY --from=archive /licenses /usr/share/doc/evermint/licenses
 COPY --from=archive /bin/evermint /usr/local/bin/evermint
 USER evermint

@@ -50,9 +50,9 @@ services:
       - |
         install --owner=10001 --mode=0400 /run/secrets/kek /run/key/kek
         [ -s /run/key/admin-token ] || evermint keygen --out /run/key/admin-token >/dev/null 2>&1
-        chown 10001 /run/key/admin-token /var/backups/evermint
+        chown 10001 /run/key/admin-token
     secrets: [kek]
-    volumes: ["key:/run/key", "backups:/var/backups/evermint"]
+    volumes: ["key:/run/key"]
   replica-1:
     <<: *replica
     command: ["serve"]

@@ -26,7 +26,7 @@ provider profile import {HERE}/profile.yaml
 provider profile update changed.yaml
 provider profile show ledger
 provider profile list
-provider create model --type openai --credential OPENAI_API_KEY=key --expires-at OPENAI_API_KEY=+9h
+provider create model --type openai --credential OPENAI_API_KEY=key --credential-expires-at OPENAI_API_KEY=+9h
 provider update model --config x-note=a
 provider create service --type generic-oauth2
 provider refresh configure service --credential-key SERVICE_TOKEN --strategy oauth2-client-credentials \
@@ -50,7 +50,7 @@ sandbox list
 sandbox bundle agent --reveal
 sandbox environment agent --reveal
 sandbox token agent
-client create other --provider user --expires 9h
+client create other --provider user --ttl 9h
 client get other
 client list
 client rotate other

@@ -222,7 +222,7 @@ class Migration(GoldenCase):
         self.assertIn("HTTPS_PROXY of provider proxy is left out", migrated.stderr)
 
         replica = self.replica(Path(command[-1]))
-        replica.start("--init")
+        replica.start()
         replica.wait_until_ready()
         self.assertNotEqual(replica.refresh("rotated")["verdict"], "needs-reauthorization")
         self.assert_whole(replica)
@@ -236,7 +236,7 @@ class Migration(GoldenCase):
         directories = sorted(self.directories, key=lambda path: path.name == self.expected["owner"])
         self.assertEqual(json.loads(self.create("recover", *directories).stdout)["stopped"], 0)
         first = self.replica(self.home / "new")
-        first.start("--peer-tls=built-in")
+        first.start(f"--join-token-file={self.home}/unused.join")
         first.wait_until_ready()
         for n in (1, 2):
             first.call(f"cluster join-token --out {n}.join")

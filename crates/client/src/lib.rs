@@ -103,7 +103,6 @@ mod bundle;
 #[doc(hidden)]
 pub mod choice;
 mod client;
-mod deprecated;
 mod error;
 mod follow;
 mod login;
@@ -120,8 +119,6 @@ pub use bundle::content::Unavailable;
 pub use bundle::login_required::LoginRequired;
 pub use bundle::snapshot::{Credential, Route, Snapshot, Token, Unusable};
 pub use client::{Changes, Client};
-#[allow(deprecated, reason = "names of release 0.1.0")]
-pub use deprecated::{Plain, Refusal};
 pub use error::{Error, PermanentError};
 pub use evermint_clock::SystemClock;
 pub use evermint_core::environment::Variable;
@@ -137,8 +134,6 @@ pub use follow::check_in::AgentConnection;
 pub use follow::report::Report;
 pub use follow::resolve::{Resolve, SystemResolver};
 pub use login::agent::AgentLogin;
-#[allow(deprecated, reason = "names of release 0.1.0")]
-pub use login::renewing::{Issued, Renewing};
 pub use login::sandbox_token::Renewals;
 pub use login::token_file::TokenFile;
 pub use login::token_source::{BoxError, TokenSource};

@@ -19,14 +19,11 @@ pub struct Timing {
     pub keepalive_timeout: Duration,
     /// How long an endpoint is not used after its first failure; doubles with each failure in a
     /// row.
-    #[doc(alias = "penalty_base")]
     pub backoff_base: Duration,
     /// Upper limit of that time.
-    #[doc(alias = "penalty_cap")]
     pub backoff_cap: Duration,
     /// A stream that ends earlier than this without a status may have been cut by a proxy. After
     /// three such streams in a row, at endpoints that answer calls, the client polls.
-    #[doc(alias = "stream_min_life")]
     pub stream_min_lifetime: Duration,
     /// Polling interval where streams are cut, ± 25 %. It is shorter when a token expires soon.
     pub poll: Duration,

@@ -53,20 +53,11 @@ pub(super) struct DemoCluster {
 
 impl DemoCluster {
     /// Starts the replicas with their data and their shared key-encryption key below `home`, and
-    /// waits until the cluster has formed. With `port_base`, the ports for API and peers are fixed
-    /// instead of chosen freely.
-    pub(super) async fn start(home: &Path, port_base: Option<u16>) -> Result<Self> {
+    /// waits until the cluster has formed.
+    pub(super) async fn start(home: &Path) -> Result<Self> {
         let kek_file = home.join("kek");
-        if !kek_file.exists() {
-            key_file::create(&kek_file)?;
-        }
-        let mut addresses = free_addresses()?;
-        if let Some(base) = port_base {
-            for (port, [api, peer, _]) in (base..).step_by(10).zip(&mut addresses) {
-                api.set_port(port);
-                peer.set_port(port + 1);
-            }
-        }
+        key_file::create(&kek_file)?;
+        let addresses = free_addresses()?;
         let peers = addresses.iter().map(|[_, peer, _]| peer.to_string());
         let peers: Vec<String> = peers.collect();
         let start = async |(i, [api_listen, peer_listen, admin_listen])| {

@@ -27,7 +27,6 @@ use evermint_process::stdio::note;
 use evermint_process::stop::Stop;
 use evermint_report::page::Style;
 use evermint_server::settings::LOG_FILTER;
-use evermint_server::settings::former::FormerDev;
 use futures::future::OptionFuture;
 use keys::{Keyboard, Press};
 use model_calls::ModelCalls;
@@ -68,8 +67,6 @@ pub struct DevArgs {
     /// results.
     #[arg(long = "for", env = "EVERMINT_DEV_FOR", value_name = "TIME")]
     duration: Option<Time>,
-    #[command(flatten)]
-    former: FormerDev,
 }
 
 /// The end of a demonstration.
@@ -84,35 +81,27 @@ enum DemoOutcome {
 
 /// Runs the demonstration until a key, a signal or the end of its time.
 pub async fn run(args: DevArgs) -> Result<ExitCode> {
-    // Hidden options of earlier releases, which are still accepted.
-    let former = &args.former;
-    let duration = args.duration.or(former.once.then_some(FOR_MIN));
-    if duration.is_some_and(|time| time < FOR_MIN) {
+    if args.duration.is_some_and(|time| time < FOR_MIN) {
         note(&format!(
             "warning: the checks need {FOR_MIN}, so it runs for that time"
         ));
     }
-    let duration = duration.map(|time| time.max(FOR_MIN));
-    if let Some(warning) = former.warning() {
-        note(&format!("warning: {warning}"));
-    }
+    let duration = args.duration.map(|time| time.max(FOR_MIN));
     let temporary = tempfile::Builder::new()
         .prefix("evermint-dev-")
         .tempdir()
         .context("cannot create a temporary directory")?;
-    let home = former.data.as_deref().unwrap_or(temporary.path());
-    std::fs::create_dir_all(home).with_context(|| format!("cannot create {}", home.display()))?;
-    let filter = former.log_filter.as_deref().unwrap_or(LOG_FILTER);
-    log_to_file(&home.join("dev.log"), filter)?;
+    let home = temporary.path();
+    log_to_file(&home.join("dev.log"), LOG_FILTER)?;
     let mut stop = Stop::new()?;
     note("starting three replicas, a test issuer and an agent …");
     let started = tokio::select! {
-        started = Box::pin(Demo::start(home, former.port_base())) => started,
+        started = Box::pin(Demo::start(home)) => started,
         signal = stop.wait() => return Err(anyhow!("stopped by {signal} while starting")),
     };
     let outcome = match started {
         Ok(mut demo) => {
-            let outcome = Box::pin(demo.run(duration, former.kill_leader_every, &mut stop)).await;
+            let outcome = Box::pin(demo.run(duration, &mut stop)).await;
             note("stopping …");
             tokio::select! {
                 () = Box::pin(demo.shutdown()) => {}
@@ -122,7 +111,7 @@ pub async fn run(args: DevArgs) -> Result<ExitCode> {
         }
         Err(error) => Err(error),
     };
-    if matches!(outcome, Ok(DemoOutcome::Failed) | Err(_)) && former.data.is_none() {
+    if matches!(outcome, Ok(DemoOutcome::Failed) | Err(_)) {
         note(&format!(
             "data and dev.log are kept in {}",
             temporary.keep().display()
@@ -151,12 +140,12 @@ struct Demo {
 }
 
 impl Demo {
-    async fn start(home: &Path, port_base: Option<u16>) -> Result<Self> {
+    async fn start(home: &Path) -> Result<Self> {
         let events = Events::new();
 
         // Only the hidden option `--data` can name a directory that has the key of an earlier run.
         let was_used = home.join("kek").exists();
-        let cluster = DemoCluster::start(home, port_base).await?;
+        let cluster = DemoCluster::start(home).await?;
         let urls = cluster.urls();
         let issuer = setup::start(&urls, was_used).await?;
         let calls = ModelCalls::start(&urls, home.join("agent")).await?;
@@ -175,19 +164,10 @@ impl Demo {
 
     /// Updates the display, kills leaders and restarts them, until the user stops it or `duration`
     /// is over. Only in the second case are the results checked.
-    async fn run(
-        &mut self,
-        duration: Option<Time>,
-        kill_every: Option<Time>,
-        stop: &mut Stop,
-    ) -> Result<DemoOutcome> {
+    async fn run(&mut self, duration: Option<Time>, stop: &mut Stop) -> Result<DemoOutcome> {
         let begin = Instant::now();
         let end = duration.map(|time| begin + time.get());
-        let kill_every = kill_every.map(Time::get);
-        let kill_after = kill_every
-            .into_iter()
-            .chain(duration.map(|time| time.get() / 3));
-        let mut kill_at = kill_after.min().map(|time| begin + time);
+        let mut kill_at = duration.map(|time| begin + time.get() / 3);
         let is_terminal = Style::of_stdout().width.is_some();
         let mut keyboard = is_terminal.then(Keyboard::listen).flatten();
         stdio::write(&if is_terminal {
@@ -208,7 +188,6 @@ impl Demo {
             }
             if kill_at.take_if(|at| *at <= Instant::now()).is_some() {
                 self.kill_leader().await;
-                kill_at = kill_every.map(|every| Instant::now() + every);
             }
             self.cluster.restart_killed(DOWN).await?;
             self.update();

@@ -4,7 +4,7 @@
 use evermint_core::key_command;
 use evermint_core::strategy::Strategy;
 use evermint_core::suggest;
-use evermint_core::suggestion::{Suggestion, Target, name_credential};
+use evermint_core::suggestion::{Suggestion, Target};
 use evermint_proto::v1;
 use evermint_proto::v1::audit_record::Event;
 use evermint_proto::v1::mint_event::End;
@@ -60,14 +60,8 @@ pub fn remedy(refresh: &v1::RefreshStatus, target: &Target) -> String {
     const SEPARATOR: &str = "; also: ";
     let target = target.in_workspace(&refresh.workspace);
 
-    // Replicas before 0.1.6 send some commands in their stored form.
-    let remedy = name_credential(
-        &refresh.remedy,
-        &refresh.workspace,
-        &refresh.provider,
-        &refresh.credential_key,
-    );
-    let parts = remedy
+    let parts = refresh
+        .remedy
         .split(SEPARATOR)
         .map(|part| match Suggestion::parse(part) {
             Some(command) => target.aim(command).line(),

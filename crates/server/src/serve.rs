@@ -74,9 +74,6 @@ pub async fn run_with(
     tracing::warn!("{}", evermint_failpoint::MARK);
 
     let mut stop = Stop::for_service()?;
-    for warning in settings.former.warnings() {
-        tracing::warn!("{warning}");
-    }
     settings.check()?;
 
     memory::no_core_dumps()?;

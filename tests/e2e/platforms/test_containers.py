@@ -137,6 +137,7 @@ def test_the_replicas_of_compose_serve_and_mint_through_a_restart_and_a_replacem
         calls.finish()
         agent.terminate()
 
+    shell.run(f"{compose} exec -T replica-1 evermint cluster restore --dry-run")
     shell.run(f"{compose} down; {compose} up --detach --no-build")
     settle(shell, evermint)
     shell.run(f"{evermint} provider rotate crm --wait; {compose} down")

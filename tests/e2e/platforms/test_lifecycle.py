@@ -188,6 +188,32 @@ def test_the_admin_token_is_replaced_and_an_old_copy_of_the_directory_does_not_b
         assert not team.shell.works(f"{at_host} first-copy/admin-token")
 
 
+def test_a_worker_of_the_guide_calls_before_and_after_a_reboot(team):
+    shell, hosts = team.shell, team.hosts
+    create, protect = blocks("workers.md")
+    agent_unit, worker_lines = blocks("workers.md", "ini")
+    output = shell.run("exec 2>&1\n" + create.replace("my-vertex", "crm").replace(" --workspace team", ""))
+    (client,) = json.loads(shell.run("evermint client list -o json"))["clients"]
+    assert client["id"] in output
+
+    options = " ".join(workload.agent_options(HOST, "/etc/mock-ca.crt"))
+    agent_unit = agent_unit.replace("CLIENT_ID", f"{client['id']} {options}")
+    call = f"curl -sS --fail -H \"Authorization: Bearer ${{TOKEN}}\" https://{HOST}/"
+    worker_unit = f"{worker_lines}ExecStart={call}\nRestart=always\nRestartSec=3\n[Install]\nWantedBy=multi-user.target\n"
+    (shell.directory / "shared/evermint-agent.service").write_text(agent_unit)
+    (shell.directory / "shared/worker.service").write_text(worker_unit)
+
+    hosts.start_empty("d")
+    team.paste("cp ca.crt worker; scp -r bin/evermint worker d:")
+    hosts.run("d", f"""mv evermint /usr/local/bin; mv worker /etc/evermint-agent; cp /shared/*.service /etc/systemd/system
+        {protect}systemctl enable --now worker""")
+    for _ in range(2):
+        log = "podman exec d journalctl --unit worker --since=-5s"
+        wait_for("a call", lambda log=log: "accepted crm" in shell.call(log).stdout)
+        shell.run("podman restart d; sleep 5")
+    hosts.switch_off("d")
+
+
 def test_the_kek_is_replaced(team, uninterrupted):
     team.change("--new-kek")
     wait_for("the new key", lambda: "needed only for backups" in team.shell.run("evermint keys status"))

@@ -283,7 +283,7 @@ def test_a_new_host_names_each_cause_and_then_joins(cluster):
 
     shell.run("evermint cluster prepare --add d")
     cluster.copy(f"{DIRECTORY}/d", "d")
-    hosts.run("d", r"rm /usr/local/bin/evermint; printf '\177ELF\2\1\1\0' > evermint")
+    hosts.run("d", r"printf '\177ELF\2\1\1\0' > evermint")
     assert "does not run on this host" in cluster.refused_install("d", "d/install")
     hosts.run("d", "rm evermint")
     assert "is not beside this folder" in cluster.refused_install("d", "d/install")

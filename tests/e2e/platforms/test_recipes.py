@@ -118,13 +118,13 @@ def test_a_version_with_build_metadata_gives_valid_labels_and_a_parent_can_enabl
 def test_the_usual_values_reach_the_pod(shell):
     digest = "sha256:" + "0" * 64
     spec = pod(shell, f"image.digest={digest} --values {ROOT}/deploy/helm/evermint/ci/full-values.yaml")
-    assert [container["name"] for container in spec["initContainers"]] == ["tools"]
-    assert [container["name"] for container in spec["containers"]] == ["evermint", "upload", "shipper"]
+    assert [container["name"] for container in spec["initContainers"]] == ["tools", "rclone"]
+    assert [container["name"] for container in spec["containers"]] == ["evermint", "shipper"]
     assert spec["containers"][0]["image"] == f"registry.example.com/evermint@{digest}"
     assert (spec["priorityClassName"], spec["terminationGracePeriodSeconds"]) == ("critical", 60 + 195)
     (spread,) = spec["topologySpreadConstraints"]
     assert spread["labelSelector"]["matchLabels"]["app.kubernetes.io/instance"] == "evermint"
-    assert not {"data", "secrets"} & {mount["name"] for mount in spec["containers"][1]["volumeMounts"]}
+    assert not {"data", "secrets"} & {mount["name"] for mount in spec["initContainers"][1]["volumeMounts"]}
 
 
 def test_a_security_context_replaces_single_fields(shell):

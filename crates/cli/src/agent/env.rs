@@ -15,7 +15,6 @@ use evermint_process::input;
 use evermint_process::stdio::{self, note};
 use evermint_proto::v1;
 use serde_json::json;
-use tonic::Code;
 
 use super::options::{SANDBOX, explained};
 use crate::common::context::ClientContext;
@@ -108,7 +107,6 @@ impl AgentEnvArgs {
         url: &str,
         files: Option<String>,
     ) -> Result<(BTreeMap<String, String>, Vec<v1::LoginRequired>)> {
-        let mut secret = None;
         if self.url.is_some() && !self.no_secret {
             let request = v1::IssueSandboxEnvironmentRequest {
                 workspace: client.workspace.clone(),
@@ -116,24 +114,12 @@ impl AgentEnvArgs {
                 url: url.to_owned(),
                 files: files.clone().unwrap_or_default(),
             };
-            if let Some(issued) = client
-                .gateways
-                .read_unless(Code::Unimplemented, request)
-                .await?
-            {
-                return Ok((issued.variables, issued.logins));
-            }
-
-            let request = v1::IssueSandboxSecretRequest {
-                workspace: client.workspace.clone(),
-                sandbox: self.sandbox.clone(),
-            };
-            secret = Some(client.gateways.write(request).await?.secret);
+            let issued = client.gateways.read(request).await?;
+            return Ok((issued.variables, issued.logins));
         }
 
         // Derive the variables from the bundle instead. That is needed for a sidecar, whose caller
-        // may have only the sandbox's own token, and for a replica of release 0.1.3, which cannot
-        // issue the environment.
+        // may have only the sandbox's own token.
         let request = v1::GetBundleRequest {
             workspace: client.workspace.clone(),
             sandbox: self.sandbox.clone(),
@@ -148,7 +134,7 @@ impl AgentEnvArgs {
         let logins = bundle.logins.clone();
         let agent = RemoteAgent {
             url,
-            secret: secret.as_deref(),
+            secret: None,
             files: files.as_deref(),
         };
         Ok((agent.environment(&Snapshot::without_tokens(bundle)), logins))

@@ -30,7 +30,7 @@ pub enum AgentCommand {
     #[command(after_help = run::HELP)]
     Run(Box<run::AgentRunArgs>),
     /// Print the variables for a program that uses `agent serve`.
-    #[command(after_help = env::HELP, alias = "environment")]
+    #[command(after_help = env::HELP)]
     Env(env::AgentEnvArgs),
     /// Create the certificate authority for the instances of an agent, and the files for its
     /// programs.

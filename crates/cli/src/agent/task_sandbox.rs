@@ -12,8 +12,8 @@ use crate::common::context::ClientContext;
 use crate::common::gateways::ClientArgs;
 use crate::common::hints::hint;
 use crate::common::value::user_id;
+use crate::sandbox::attach;
 use crate::sandbox::terms::AttachmentArgs;
-use crate::sandbox::{attach, register};
 
 /// The lifetime without --ttl, in milliseconds.
 const DEFAULT_TTL_MS: u64 = 24 * 3_600_000;
@@ -99,7 +99,7 @@ impl TaskSandbox {
             user: self.user.clone(),
             ..Default::default()
         };
-        register(&self.client, request).await.map(drop)
+        self.client.gateways.write(request).await.map(drop)
     }
 
     /// Attaches the providers to the created sandbox.

@@ -41,11 +41,6 @@ pub(super) async fn list(
         all_kinds: true,
     };
     all_pages(client, request, |page| {
-        for object in page.omitted {
-            stdio::note(&format!(
-                "warning: {object} is left out, because the replica runs an earlier release"
-            ));
-        }
         (page.resources, page.next_page_token)
     })
     .await

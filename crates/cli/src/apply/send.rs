@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
-use evermint_core::version::LEVEL_9;
 use evermint_proto::v1;
 use evermint_proto::v1::resource_result::Action;
 
@@ -15,7 +14,6 @@ use super::local_logins;
 use crate::common::context::ClientContext;
 use crate::common::hints;
 use crate::common::prompt::ProgressLine;
-use crate::common::release::{require_current_replica, require_level};
 
 /// The most objects in one call, including the dependencies that a dry run repeats.
 pub(super) const BATCH_MAX: usize = 250;
@@ -41,47 +39,10 @@ pub(super) fn is_change(result: &v1::ResourceResult) -> bool {
     matches!(result.action(), Action::Create | Action::Update)
 }
 
-/// Whether an older replica would drop a field, and so leave a sandbox open or send calls past the
-/// company's gateway.
-fn needs_current_replica(resource: &v1::Resource) -> bool {
-    resource
-        .sandbox
-        .iter()
-        .any(|sandbox| !sandbox.allowed_hosts.is_empty())
-        || resource
-            .route
-            .iter()
-            .any(|route| !route.url.is_empty() || !route.headers.is_empty())
-}
-
 impl<'f> Sender<'f> {
     /// Finds out in a dry run what would happen to each object. Fails with all problems that a real
     /// run would meet.
     pub(super) async fn plan(&self) -> Result<Results<'f>> {
-        if self
-            .files
-            .objects
-            .values()
-            .any(|declared| needs_current_replica(&declared.resource()))
-        {
-            require_current_replica(
-                self.client,
-                "allowed_hosts, or the url and headers of routes",
-            )
-            .await?;
-        }
-
-        let is_backend =
-            |resource: v1::Resource| resource.client.is_some_and(|c| c.backend.is_some());
-        if self
-            .files
-            .objects
-            .values()
-            .any(|declared| is_backend(declared.resource()))
-        {
-            require_level(self.client, LEVEL_9, "0.1.8", "backends").await?;
-        }
-
         let (mut results, mut line) = (Results::new(), ProgressLine::default());
         let mut pending: Vec<_> = self.files.objects.keys().collect();
         pending.reverse();

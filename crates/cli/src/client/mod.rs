@@ -10,7 +10,6 @@ use std::path::PathBuf;
 use anyhow::{Result, bail};
 use clap::{Args, Subcommand};
 use evermint_core::secret::Secret;
-use evermint_core::version::LEVEL_9;
 use evermint_process::duration::Time;
 use evermint_process::exit::{advised, usage};
 use evermint_proto::v1;
@@ -20,7 +19,6 @@ use crate::client::view::ClientView;
 use crate::common::context::ClientContext;
 use crate::common::hints::{self, hint};
 use crate::common::output_file::OutputFile;
-use crate::common::release::require_level;
 use crate::common::value::{KeyValue, ValueReader, unique};
 use crate::common::{DeleteArgs, GetArgs, ListArgs, PAGE, all_pages, delete_all, labels};
 
@@ -81,21 +79,21 @@ pub struct ClientCreateArgs {
     #[arg(long, conflicts_with_all = ["provider", "label", "key", "narrow", "connector", "public_key"])]
     agent: bool,
     /// The only credential of the provider that the client may read.
-    #[arg(long = "credential-key", alias = "key", value_name = "KEY")]
+    #[arg(long = "credential-key", value_name = "KEY")]
     key: Option<String>,
     /// Give the client a token of its own, which the issuer restricts: KEY=VALUE or KEY=@FILE
     /// (repeatable), such as scope=read. Applies to each --provider.
     #[arg(long, value_name = "KEY=VALUE")]
     narrow: Vec<KeyValue>,
     /// How long the client is valid; unlimited if not given.
-    #[arg(long = "ttl", alias = "expires", value_name = "TIME")]
+    #[arg(long = "ttl", value_name = "TIME")]
     expires: Option<Time>,
     /// A network from which the client may connect, such as 10.0.0.0/8 (repeatable); all if not
     /// given.
     #[arg(long, value_name = "CIDR")]
     allow_network: Vec<String>,
     /// Replace a token early if it has less than this time left when the client requests it.
-    #[arg(long = "min-ttl", alias = "min-lifetime", value_name = "TIME")]
+    #[arg(long = "min-ttl", value_name = "TIME")]
     min_lifetime: Option<Time>,
     /// Authenticate with identity tokens from this OpenID issuer, such as a Kubernetes cluster,
     /// instead of a secret.
@@ -159,12 +157,7 @@ pub struct ClientRotateArgs {
     /// Name within the workspace.
     name: String,
     /// How long the old secret stays valid; use 0 if it was leaked.
-    #[arg(
-        long = "grace",
-        alias = "keep-old",
-        default_value = "24h",
-        value_name = "TIME"
-    )]
+    #[arg(long = "grace", default_value = "24h", value_name = "TIME")]
     keep_old: Time,
     #[command(flatten)]
     secret: SecretArgs,
@@ -280,7 +273,6 @@ async fn create(args: ClientCreateArgs, client: &ClientContext) -> Result<()> {
     let narrowings = narrowed.map(narrowing).collect();
 
     let access = args.access()?;
-    let wanted = access.labels.clone();
     let request = v1::CreateClientRequest {
         workspace: client.workspace.clone(),
         login: args.login()?,
@@ -291,10 +283,6 @@ async fn create(args: ClientCreateArgs, client: &ClientContext) -> Result<()> {
         narrowings,
         ..access
     };
-    if args.backend {
-        require_level(client, LEVEL_9, "0.1.8", "--backend").await?;
-    }
-
     // A client with another login gets no secret.
     let file = match request.login {
         Some(_) => None,
@@ -308,22 +296,10 @@ async fn create(args: ClientCreateArgs, client: &ClientContext) -> Result<()> {
     };
     let answer = client.gateways.write(request).await?;
 
-    // An older gateway ignores the narrowing. The client would then get unrestricted tokens, so it
-    // must not stay.
-    if !narrow.is_empty() && answer.client.iter().any(|c| c.narrowings.is_empty()) {
-        let (workspace, name) = (client.workspace.clone(), args.name);
-        let request = v1::DeleteClientRequest { workspace, name };
-        client.gateways.write(request).await?;
-        let problem = "this gateway does not know --narrow, so the client was deleted again";
-        return Err(advised(problem, "upgrade the cluster"));
-    }
-
     hints::warn(&answer.warnings);
     client.out.say(&format!("client {} created", args.name))?;
-    let stored = answer.client.as_ref().map(|c| c.labels.clone());
     let created = view_with_secret(file, answer.client, answer.secret, answer.position)?;
-    client.out.show_short(&created)?;
-    labels::check_stored(stored.as_ref(), &wanted)
+    client.out.show_short(&created)
 }
 
 async fn get(args: GetArgs, client: &ClientContext) -> Result<()> {

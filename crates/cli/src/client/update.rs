@@ -17,7 +17,7 @@ pub struct ClientUpdateArgs {
     name: String,
     /// An additional provider whose tokens the client may read, or one of its credentials
     /// (repeatable). For a backend, one that it may attach.
-    #[arg(long, alias = "add-provider", value_name = "NAME[/KEY]")]
+    #[arg(long, value_name = "NAME[/KEY]")]
     provider: Vec<String>,
     /// A provider or a credential that the client may no longer read (repeatable).
     #[arg(long, value_name = "NAME[/KEY]")]
@@ -33,7 +33,7 @@ pub struct ClientUpdateArgs {
     #[arg(long, value_parser = labels::label, value_name = "NAME=VALUE")]
     label: Vec<(String, String)>,
     /// A label to delete (repeatable).
-    #[arg(long = "remove-label", alias = "delete-label", value_name = "NAME")]
+    #[arg(long = "remove-label", value_name = "NAME")]
     delete_label: Vec<String>,
     /// An additional network from which the client may connect (repeatable).
     #[arg(long, value_name = "CIDR")]
@@ -43,10 +43,10 @@ pub struct ClientUpdateArgs {
     remove_network: Vec<String>,
     /// Replace a token early if it has less than this time left when the client requests it; 0
     /// turns this off.
-    #[arg(long = "min-ttl", alias = "min-lifetime", value_name = "TIME")]
+    #[arg(long = "min-ttl", value_name = "TIME")]
     min_lifetime: Option<Time>,
     /// How long the client stays valid from now, or `never` to remove its expiry.
-    #[arg(long = "ttl", alias = "expires", value_parser = parse_lifetime_ms, value_name = "TIME")]
+    #[arg(long = "ttl", value_parser = parse_lifetime_ms, value_name = "TIME")]
     expires: Option<u64>,
 }
 

@@ -62,12 +62,7 @@ pub enum ClusterCommand {
 #[derive(Args, Debug)]
 pub struct JoinTokenArgs {
     /// Lifetime of the token; at most a day.
-    #[arg(
-        long = "ttl",
-        alias = "lifetime",
-        value_name = "TIME",
-        default_value = "15m"
-    )]
+    #[arg(long = "ttl", value_name = "TIME", default_value = "15m")]
     lifetime: Time,
     /// Write the token to this file, readable by its owner only, instead of standard output. An
     /// existing file is replaced, unless it holds a key, settings or a backup.

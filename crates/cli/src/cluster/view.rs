@@ -35,14 +35,8 @@ fn replica_row(status: &v1::GetClusterStatusResponse, replica: &v1::Replica, pag
 fn versions(replicas: &[v1::Replica]) -> String {
     let mut groups: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for replica in replicas {
-        // A replica before release 0.1.6 reports only the feature level that it supports.
-        let version = match (replica.version.as_str(), replica.feature_level) {
-            ("", 0) => "unknown".to_owned(),
-            ("", level) => format!("level {level}"),
-            (version, _) => version.to_owned(),
-        };
         groups
-            .entry(version)
+            .entry(evermint_report::words::text_or(&replica.version, "unknown").to_owned())
             .or_default()
             .push(replica.id.to_string());
     }

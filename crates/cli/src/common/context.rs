@@ -19,17 +19,6 @@ pub struct ClientContext {
 }
 
 impl ClientContext {
-    /// Fails if the gateway is older than release 0.1.3, because it would ignore `option` and make
-    /// the change without it. The test is a call to a method that was added in that release.
-    pub(crate) async fn require_option(&self, option: &str) -> Result<()> {
-        let request = evermint_proto::v1::GetClusterIdentityRequest {
-            workspace: self.workspace.clone(),
-            consistent: false,
-        };
-        let known = self.gateways.read(request).await.map(drop);
-        known.map_err(|error| error.context(format!("cannot use {option}")))
-    }
-
     /// The context of a client command.
     ///
     /// # Errors

@@ -10,7 +10,6 @@ pub mod out;
 pub(crate) mod output_file;
 pub(crate) mod prompt;
 pub mod queries;
-pub(crate) mod release;
 pub(crate) mod rotation;
 pub mod value;
 pub mod view;

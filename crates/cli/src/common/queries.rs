@@ -1,7 +1,7 @@
 //! Reads that several commands need.
 
 use anyhow::Result;
-use evermint_core::labels::{Labels, has_all};
+use evermint_core::labels::Labels;
 use evermint_proto::v1;
 
 use super::context::ClientContext;
@@ -54,14 +54,10 @@ pub async fn labelled(
         page_size: PAGE,
         page_token,
     };
-    let listed = all_pages(client, request, |page| {
+    all_pages(client, request, |page| {
         (page.providers, page.next_page_token)
-    });
-    let mut providers = listed.await?;
-
-    // A replica of release 0.1.1 ignores the labels in the request, so filter here as well.
-    providers.retain(|provider| has_all(&provider.labels, labels));
-    Ok(providers)
+    })
+    .await
 }
 
 /// Shows the cluster, as the first available replica reports it.

@@ -4,7 +4,6 @@ use std::process::ExitCode;
 
 use anyhow::Result;
 use clap::Args;
-use evermint_core::version::LEVEL_10;
 use evermint_process::duration::Time;
 use evermint_process::exit::usage;
 use evermint_process::stdio::note;
@@ -13,7 +12,6 @@ use evermint_proto::v1::rotate_credential_response::Outcome;
 
 use crate::common::context::ClientContext;
 use crate::common::out::parts::ListInParts;
-use crate::common::release::require_level;
 use crate::common::value::{KeyValue, user_id};
 use crate::common::view::{Deletion, Deletions};
 use crate::common::{GetArgs, PAGE, for_each_page};
@@ -186,7 +184,6 @@ pub(super) async fn set_key(args: SetKeyArgs, client: &ClientContext) -> Result<
         user,
         key,
     };
-    require_level(client, LEVEL_10, "0.1.9", "users' own keys").await?;
     let answer = client.gateways.write(request).await?;
     let stored = v1::GetConnectionResponse {
         connection: answer.connection,
@@ -200,9 +197,6 @@ pub(super) async fn disconnect(args: DisconnectArgs, client: &ClientContext) -> 
     args.consent
         .for_deletion()
         .ask(&format!("the grant of user {user}"), client)?;
-    if args.no_revoke {
-        client.require_option("--no-revoke").await?;
-    }
     let request = v1::DeleteConnectionRequest {
         keep_grant: args.no_revoke,
         workspace: client.workspace.clone(),
@@ -247,10 +241,6 @@ pub(super) async fn disconnect(args: DisconnectArgs, client: &ClientContext) -> 
             "warning: the grant stays valid at the issuer: {cause}"
         ));
     }
-    anyhow::ensure!(
-        !(args.no_revoke && answer.revoking),
-        "this gateway does not know --no-revoke, and revokes the grant; upgrade the cluster"
-    );
     Ok(if args.wait.is_some() {
         code
     } else {

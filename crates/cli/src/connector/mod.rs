@@ -137,18 +137,14 @@ pub struct UpdateArgs {
     #[arg(long, value_name = "KEY=VALUE")]
     config: Vec<KeyValue>,
     /// A setting to delete (repeatable).
-    #[arg(long = "remove-config", alias = "delete-config", value_name = "KEY")]
+    #[arg(long = "remove-config", value_name = "KEY")]
     delete_config: Vec<String>,
     /// A secret to add or replace (repeatable), as for `provider create`. It is tested with one
     /// user's grant before it applies to everyone.
     #[arg(long, value_name = "KEY=SOURCE")]
     credential: Vec<KeyValue>,
     /// A secret to delete (repeatable).
-    #[arg(
-        long = "remove-credential",
-        alias = "delete-credential",
-        value_name = "KEY"
-    )]
+    #[arg(long = "remove-credential", value_name = "KEY")]
     delete_credential: Vec<String>,
     /// A scope to request in future logins (repeatable), replacing the current list. Existing
     /// grants keep their scopes.
@@ -398,10 +394,6 @@ async fn delete(
     keep_grants: bool,
     client: &ClientContext,
 ) -> Result<()> {
-    if keep_grants {
-        client.require_option("--no-revoke").await?;
-    }
-
     let delete_one = async |name: String| {
         if !delete_connections {
             refuse_if_connected(&name, client).await?;

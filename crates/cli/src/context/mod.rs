@@ -23,7 +23,6 @@ use evermint_proto::v1;
 pub use given::GivenOptions;
 use replica_list::ListWarning;
 use store::{Contexts, StoredContext};
-use tonic::Code;
 
 use crate::common::gateways::{ClientArgs, Gateways};
 
@@ -161,16 +160,13 @@ fn to_stored_context(client: &ClientArgs) -> Result<StoredContext> {
 /// be reached, it shows the settings anyway, and then fails.
 pub async fn whoami(client: &ClientArgs) -> Result<()> {
     let gateways = Gateways::new(client)?;
-    // Replicas before 0.1.3 lack the method.
-    let caller = gateways
-        .read_unless(Code::Unimplemented, v1::GetCallerRequest {})
-        .await;
+    let caller = gateways.read(v1::GetCallerRequest {}).await;
     let mut settings = to_stored_context(client)?;
     view::hide_passwords(&mut settings);
     client.output.show(&view::Identity {
         context: client.context.clone(),
         settings,
-        caller: caller.as_ref().ok().cloned().flatten(),
+        caller: caller.as_ref().ok().cloned(),
     })?;
     caller.map(drop)
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use evermint_core::version::LEVEL_12;
 use evermint_process::exit::advice;
 use evermint_proto::v1;
 use evermint_report::page::span;
@@ -55,6 +56,14 @@ pub async fn check(
         local_certificate,
         findings,
     );
+
+    if status.feature_level < LEVEL_12 {
+        findings.warning(
+            "version",
+            "a replica is older than 0.1.11, and may ignore options of this program",
+            "upgrade all replicas (docs/guides/upgrade.md)",
+        );
+    }
 
     for Silent { gateway, error } in &survey.silent {
         findings.warning(

@@ -10,14 +10,13 @@ use anyhow::Result;
 use clap::builder::FalseyValueParser;
 use clap::{Args, Subcommand};
 use evermint_process::duration::Time;
-use evermint_process::exit::{advised, usage};
+use evermint_process::exit::usage;
 use evermint_process::stdio::note;
 use evermint_proto::v1;
 use tonic::Code;
 
 use crate::common::context::ClientContext;
 use crate::common::hints::{hint, note_destinations};
-use crate::common::release::require_current_replica;
 use crate::common::{DeleteArgs, PAGE, ReadArgs, all_pages, delete_all, queries};
 use crate::provider::own_server::host_of;
 use crate::provider::view::without_destination;
@@ -106,7 +105,7 @@ pub struct InferenceSetArgs {
     #[arg(long, conflicts_with = "limit_models")]
     no_limit_models: bool,
     /// Skip the test call to the route's model.
-    #[arg(long, alias = "no-verify", env = "EVERMINT_NO_CHECK", value_parser = FalseyValueParser::new())]
+    #[arg(long, env = "EVERMINT_NO_CHECK", value_parser = FalseyValueParser::new())]
     no_check: bool,
     /// Certificate authorities of the upstream in PEM for the check, in addition to the system's.
     #[arg(long, value_name = "FILE")]
@@ -182,24 +181,7 @@ async fn set(args: InferenceSetArgs, client: &ClientContext) -> Result<()> {
         Some(old) if !args.no_check => route_check::fallback(old, client).await,
         Some(_) | None => None,
     };
-    if !request.url.is_empty() || !request.headers.is_empty() {
-        require_current_replica(client, "--url and --header").await?;
-    }
-
     let answer = client.gateways.write(request).await?;
-    if args.limit_models
-        && answer
-            .route
-            .as_ref()
-            .is_some_and(|route| !route.limit_models)
-    {
-        return Err(advised(
-            format!(
-                "route {name} is set, but not limited: this replica does not know --limit-models"
-            ),
-            "upgrade all replicas, and repeat the command",
-        ));
-    }
 
     client.out.report(&format!("route {name} set"), &answer)?;
     if let (Some(old), Some(new)) = (&answer.replaced, &answer.route)

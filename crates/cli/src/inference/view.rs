@@ -11,7 +11,10 @@ pub(crate) fn row(route: &v1::Route, _: &Page) -> Row {
     vec![
         ("NAME", route.name.as_str().into()),
         ("PROVIDER", route.provider.as_str().into()),
-        ("CREDENTIAL", credential(route).into()),
+        (
+            "CREDENTIAL",
+            text_or(&route.effective_credential_key, "(first)").into(),
+        ),
         ("MODEL", model_cell(route)),
         ("TIMEOUT", timeout_cell(route.timeout_secs)),
         ("VERSION", route.version.into()),
@@ -28,14 +31,6 @@ fn model_cell(route: &v1::Route) -> Cell {
 
 fn timeout_cell(secs: u64) -> Cell {
     (secs > 0).then(|| format!("{secs} s")).into()
-}
-
-/// The route's credential. Replicas before 0.1.7 do not say which one is the first.
-fn credential(route: &v1::Route) -> &str {
-    text_or(
-        &route.effective_credential_key,
-        text_or(&route.credential_key, "(first)"),
-    )
 }
 
 /// Says what `inference set` has replaced. `None` if the route is as before.
@@ -60,7 +55,10 @@ pub(super) fn replacement(old: &v1::Route, new: &v1::Route) -> Option<String> {
 fn options(route: &v1::Route) -> Vec<String> {
     let texts = [
         ("provider", route.provider.as_str()),
-        ("credential", credential(route)),
+        (
+            "credential",
+            text_or(&route.effective_credential_key, "(first)"),
+        ),
         ("model", &route.model),
         ("URL", &route.url),
         ("protocol", &route.protocol),
@@ -89,7 +87,10 @@ impl Render for v1::Route {
             ("name", self.name.as_str().into()),
             ("workspace", self.workspace.as_str().into()),
             ("provider", self.provider.as_str().into()),
-            ("credential", credential(self).into()),
+            (
+                "credential",
+                text_or(&self.effective_credential_key, "(first)").into(),
+            ),
             ("model", model_cell(self)),
             ("timeout", timeout_cell(self.timeout_secs)),
             ("version", self.version.into()),
@@ -112,7 +113,7 @@ impl Render for v1::Route {
         page.summary(format!(
             "its calls go to {}{server}, with {} of provider {}",
             model_cell(self).text(),
-            credential(self),
+            text_or(&self.effective_credential_key, "(first)"),
             self.provider
         ));
     }

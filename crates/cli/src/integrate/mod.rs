@@ -119,12 +119,10 @@ enum System {
     /// A collector whose exporters need a token.
     Opentelemetry,
     /// Anthropic's coding agent: MCP servers.
-    #[value(alias = "claude")]
     ClaudeCode,
     /// OpenAI's coding agent: models and MCP servers.
     Codex,
     /// Google's coding agent: models and MCP servers.
-    #[value(alias = "gemini")]
     GeminiCli,
     /// A coding agent for any model: models and MCP servers.
     Opencode,
@@ -133,10 +131,8 @@ enum System {
     /// Make AWS trust the cluster, even before the provider exists.
     Aws,
     /// Make Google Cloud trust the cluster.
-    #[value(alias = "gcp")]
     Google,
     /// Make Microsoft Entra trust the cluster.
-    #[value(alias = "entra")]
     Azure,
     /// Make Anthropic trust the cluster.
     Anthropic,

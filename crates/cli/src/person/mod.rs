@@ -10,7 +10,6 @@ use anyhow::Result;
 use clap::{ArgGroup, Args, Subcommand};
 use evermint_core::secret::Secret;
 use evermint_core::suggest;
-use evermint_core::version::LEVEL_12;
 use evermint_process::duration::Time;
 use evermint_process::exit::{NO_OUTCOME, advised, usage};
 use evermint_process::stdio::note;
@@ -21,7 +20,6 @@ use crate::common::context::ClientContext;
 use crate::common::gateways::ClientArgs;
 use crate::common::hints::hint;
 use crate::common::output_file::{Content, OutputFile};
-use crate::common::release::require_level;
 use crate::context::replica_list;
 
 pub const EXAMPLES: &str = "\
@@ -105,8 +103,6 @@ pub struct PersonUpdateArgs {
 impl PersonCommand {
     pub async fn run(self, options: &ClientArgs) -> Result<ExitCode> {
         let client = &ClientContext::new(options)?;
-        require_level(client, LEVEL_12, "0.1.11", "people").await?;
-
         match self {
             Self::Add(args) => Box::pin(add(args, options, client)).await?,
             Self::List => {

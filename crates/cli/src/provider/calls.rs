@@ -12,7 +12,6 @@ use evermint_proto::v1;
 
 use crate::common::context::ClientContext;
 use crate::common::hints::{hint, note_destinations, warn, with_command_last};
-use crate::common::labels;
 use crate::common::prompt::ProgressLine;
 use crate::common::value::unique;
 use crate::profile;
@@ -79,10 +78,9 @@ pub(super) async fn register(
     wait: Option<Time>,
     client: &ClientContext,
 ) -> Result<ExitCode> {
-    let (name, wanted) = (request.name.clone(), request.labels.clone());
+    let name = request.name.clone();
     let writing = client.gateways.write(request);
     let answer = ProgressLine::during(&format!("registering {name}"), writing).await?;
-    labels::check_stored(answer.provider.as_ref().map(|p| &p.labels), &wanted)?;
 
     warn(&answer.warnings);
     let written = v1::GetProviderResponse {
@@ -105,8 +103,6 @@ pub(crate) async fn change(
     request: v1::UpdateProviderRequest,
     client: &ClientContext,
 ) -> Result<ExitCode> {
-    let wanted = request.labels.clone();
-    let new_name = request.new_name.clone();
     let has_edits = !(request.config.is_empty()
         && request.delete_config.is_empty()
         && request.delete_credentials.is_empty()
@@ -118,16 +114,6 @@ pub(crate) async fn change(
     let is_tested = answer.refreshes.iter().any(|status| status.change_pending);
     if answer.pending && has_edits && !is_tested {
         note("the other changes are pending until the new source has supplied its first value");
-    }
-
-    // An older replica ignores fields that it does not know, so check what it stored. This is not
-    // possible with new material, because the change may still be waiting for its mint.
-    if answer.refreshes.is_empty() {
-        let stored = answer.provider.as_ref();
-        labels::check_stored(stored.map(|p| &p.labels), &wanted)?;
-        if stored.is_some_and(|stored| !new_name.is_empty() && stored.name != new_name) {
-            anyhow::bail!("the replica cannot rename providers; upgrade all replicas first");
-        }
     }
 
     let name = answer

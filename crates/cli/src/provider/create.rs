@@ -84,7 +84,7 @@ pub struct ProviderCreateArgs {
     add_credential: Vec<KeyValue>,
     /// Expiry of a static credential (repeatable): 2026-07-16T00:00:00Z, milliseconds since 1970,
     /// or +1h; `KEY=never` for none. After it, the credential is no longer served.
-    #[arg(long, value_parser = end, value_name = "KEY=TIME", alias = "expires-at")]
+    #[arg(long, value_parser = end, value_name = "KEY=TIME")]
     credential_expires_at: Vec<(String, u64)>,
     /// Serve a private key, client secret or refresh token to sandboxes unchanged, or a text that
     /// does not look like a key.

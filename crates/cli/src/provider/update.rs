@@ -8,7 +8,6 @@ use clap::Args;
 use evermint_core::destinations::SERVER_PREFIX;
 use evermint_core::identity::IDENTITY;
 use evermint_core::strategy::Strategy;
-use evermint_core::version::LEVEL_9;
 use evermint_process::exit::usage;
 use evermint_proto::v1;
 use tonic::Code;
@@ -17,7 +16,6 @@ use crate::common::context::ClientContext;
 use crate::common::hints::note_destinations;
 use crate::common::labels;
 use crate::common::queries;
-use crate::common::release::require_level;
 use crate::common::value::{KeyValue, ValueReader, end, unique};
 use crate::provider::calls::{self, change, statics};
 use crate::provider::cloud_login::saved_scope;
@@ -42,7 +40,7 @@ pub struct ProviderUpdateArgs {
     #[arg(long, value_name = "KEY=VALUE")]
     config: Vec<KeyValue>,
     /// A setting or material to delete (repeatable); `scopes` returns to those of the type.
-    #[arg(long = "remove-config", alias = "delete-config", value_name = "KEY")]
+    #[arg(long = "remove-config", value_name = "KEY")]
     delete_config: Vec<String>,
     /// A credential to replace, or one of the type to add (repeatable), as for `provider create`.
     /// A new key file or client secret replaces the one that mints.
@@ -53,15 +51,11 @@ pub struct ProviderUpdateArgs {
     #[arg(long, value_name = "KEY=SOURCE")]
     add_credential: Vec<KeyValue>,
     /// A static credential to delete (repeatable).
-    #[arg(
-        long = "remove-credential",
-        alias = "delete-credential",
-        value_name = "KEY"
-    )]
+    #[arg(long = "remove-credential", value_name = "KEY")]
     delete_credential: Vec<String>,
     /// Expiry of a static credential (repeatable), as for `provider create`; `KEY=never` removes
     /// it.
-    #[arg(long, value_parser = end, value_name = "KEY=TIME", alias = "expires-at")]
+    #[arg(long, value_parser = end, value_name = "KEY=TIME")]
     credential_expires_at: Vec<(String, u64)>,
     /// Serve a private key, client secret or refresh token to sandboxes unchanged, or a text that
     /// does not look like a key.
@@ -71,7 +65,7 @@ pub struct ProviderUpdateArgs {
     #[arg(long, value_parser = labels::label, value_name = "NAME=VALUE")]
     label: Vec<(String, String)>,
     /// A label to delete (repeatable).
-    #[arg(long = "remove-label", alias = "delete-label", value_name = "NAME")]
+    #[arg(long = "remove-label", value_name = "NAME")]
     delete_label: Vec<String>,
     /// Make the change only if the provider is still at this version.
     #[arg(long, value_name = "VERSION")]
@@ -115,7 +109,6 @@ pub(super) async fn update(args: ProviderUpdateArgs, client: &ClientContext) -> 
     let mut values = found.credentials;
     values.extend(reader.secret(&[&args.credential[..], &args.add_credential].concat())?);
     if let Some(identity) = args.identity {
-        client.require_option("--identity").await?;
         config.insert(IDENTITY.to_owned(), identity);
     }
     let (credentials, expires_at_ms) = statics(values, args.credential_expires_at)?;
@@ -157,13 +150,6 @@ pub(super) async fn update(args: ProviderUpdateArgs, client: &ClientContext) -> 
             switch_to_command(request.name, refresh, client).await
         }
         Some(refresh) => {
-            require_level(
-                client,
-                LEVEL_9,
-                "0.1.8",
-                "a command together with other changes",
-            )
-            .await?;
             let refresh = Some(refresh);
             change(v1::UpdateProviderRequest { refresh, ..request }, client).await
         }

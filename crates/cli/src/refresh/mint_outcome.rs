@@ -7,7 +7,6 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use evermint_core::legacy_causes;
 use evermint_core::mint::FailureKind;
 use evermint_process::duration::Time;
 use evermint_process::exit::NO_OUTCOME;
@@ -226,9 +225,8 @@ pub(crate) fn warn_if_failing(status: &v1::RefreshStatus) {
     }
 }
 
-/// Whether a status has this cause. Replicas before 0.1.4 send only its text.
 pub(crate) fn has_cause(status: &v1::RefreshStatus, kind: FailureKind) -> bool {
-    status.cause_kind == kind.as_str() || legacy_causes::status_kind(&status.cause) == kind
+    status.cause_kind == kind.as_str()
 }
 
 fn progress(status: Option<&v1::RefreshStatus>, elapsed: Duration) -> String {

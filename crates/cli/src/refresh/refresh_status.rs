@@ -5,17 +5,14 @@ use std::time::Duration;
 use anyhow::{Result, bail};
 use clap::Args;
 use evermint_core::labels::Labels;
-use evermint_core::mint::FailureKind;
 use evermint_process::duration::Time;
 use evermint_proto::v1;
-use evermint_report::page::{Style, wall_ms};
-use tonic::Code;
+use evermint_report::page::Style;
 
 use crate::common::context::ClientContext;
 use crate::common::prompt::ProgressLine;
 use crate::common::value::unique;
-use crate::common::{ListArgs, PAGE, ReadArgs, labels, queries};
-use crate::refresh::mint_outcome::has_cause;
+use crate::common::{ListArgs, PAGE, ReadArgs, labels};
 use crate::refresh::view::RefreshList;
 
 #[derive(Args, Debug, Default)]
@@ -131,11 +128,7 @@ pub async fn list(
     let mut all = v1::ListRefreshesResponse::default();
     let mut line = ProgressLine::default();
     loop {
-        let gateways = &client.gateways;
-        let page = gateways.read_unless(Code::Unimplemented, request.clone());
-        let Some(mut page) = page.await? else {
-            return list_per_provider(workspaces, &query, client).await;
-        };
+        let mut page = client.gateways.read(request.clone()).await?;
 
         all.refreshes.append(&mut page.refreshes);
         all.expired_static.append(&mut page.expired_static);
@@ -158,37 +151,4 @@ pub async fn list(
         request.page_token = page.next_page_token;
         line.show(&format!("{} refreshes read", all.refreshes.len()));
     }
-}
-
-/// Asks for each provider, because replicas of release 0.1.1 have no list.
-async fn list_per_provider(
-    workspaces: &ListArgs,
-    query: &RefreshQuery,
-    client: &ClientContext,
-) -> Result<v1::ListRefreshesResponse> {
-    let mut all = v1::ListRefreshesResponse {
-        server_time_ms: wall_ms(),
-        ..Default::default()
-    };
-    for provider in queries::providers(workspaces, client).await? {
-        let request = v1::GetRefreshStatusRequest {
-            workspace: provider.workspace.clone(),
-            provider: provider.name,
-            credential_key: String::new(),
-            consistent: query.consistent,
-        };
-        let answer = client.gateways.read(request).await?;
-        (all.position, all.staleness_ms) = (answer.position, answer.staleness_ms);
-        all.server_time_ms = answer.server_time_ms;
-        let wanted = answer.refreshes.into_iter();
-        for mut refresh in wanted.filter(|refresh| !query.problems || refresh.has_problem()) {
-            refresh.workspace.clone_from(&provider.workspace);
-
-            // Release 0.1.1 does not send this field, so derive it from the cause.
-            refresh.stopped_by_restore = refresh.verdict() == v1::Verdict::NeedsReauthorization
-                && has_cause(&refresh, FailureKind::Restored);
-            all.refreshes.push(refresh);
-        }
-    }
-    Ok(all)
 }

@@ -14,7 +14,6 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use clap::{Args, Subcommand};
 use evermint_process::duration::Time;
-use evermint_process::exit::advised;
 use evermint_process::stdio::note;
 use evermint_proto::v1;
 use evermint_proto::v1::bundles_client::BundlesClient;
@@ -203,36 +202,8 @@ async fn create(args: SandboxCreateArgs, client: &ClientContext) -> Result<()> {
 
     client
         .out
-        .report(&done, &register(client, request).await?)?;
+        .report(&done, &client.gateways.write(request).await?)?;
     client.out.suggest_next(&next)
-}
-
-/// Creates a sandbox. If an older replica has ignored a part of the request, the sandbox is deleted
-/// again.
-pub(crate) async fn register(
-    client: &ClientContext,
-    request: v1::CreateSandboxRequest,
-) -> Result<v1::CreateSandboxResponse> {
-    let (workspace, name) = (request.workspace.clone(), request.name.clone());
-    let has_hosts = !request.allowed_hosts.is_empty();
-    let (has_ttl, user) = (request.ttl_ms.is_some(), request.user.clone());
-    let answer = client.gateways.write(request).await?;
-    let ignored = answer.sandbox.as_ref().and_then(|sandbox| {
-        let lacks_end = has_ttl && sandbox.expires_at_ms.is_none();
-        let of_user = (sandbox.user != user).then_some("--user");
-        let lacks_hosts = has_hosts && sandbox.allowed_hosts.is_empty();
-        of_user
-            .or(lacks_end.then_some("--ttl"))
-            .or(lacks_hosts.then_some("--allow-host"))
-    });
-    if let Some(option) = ignored {
-        let request = v1::DeleteSandboxRequest { workspace, name };
-        client.gateways.write(request).await?;
-        let problem =
-            format!("this gateway does not know {option}, so the sandbox was deleted again");
-        return Err(advised(problem, "upgrade the cluster"));
-    }
-    Ok(answer)
 }
 
 async fn get(args: GetArgs, client: &ClientContext) -> Result<()> {

@@ -36,7 +36,7 @@ pub(crate) struct AttachmentArgs {
     access: Vec<Scoped<AccessLevel>>,
     /// Allow only these requests, plus those that --access allows (repeatable). A * in PATH matches
     /// any text, and {*} any text within one segment.
-    #[arg(long, alias = "rule", value_name = "'METHOD PATH'")]
+    #[arg(long, value_name = "'METHOD PATH'")]
     allow: Vec<Scoped<Rule>>,
     /// Refuse these requests, even if another rule allows them (repeatable).
     #[arg(long, value_name = "'METHOD PATH'")]

@@ -2,7 +2,6 @@
 
 pub(crate) mod agent;
 pub(crate) mod changes;
-pub(crate) mod renewing;
 pub(crate) mod sandbox_token;
 pub(crate) mod token_file;
 pub(crate) mod token_source;

@@ -21,7 +21,6 @@
 //! minted one.
 
 mod conceal;
-mod deprecated;
 mod pattern;
 mod resolver;
 mod rewrite;
@@ -37,6 +36,3 @@ pub use rewrite::BodyFormat;
 pub use shape::with_tenant;
 pub use store::{Placeholders, RETAINED_MAX, SecretVariable};
 pub use syntax::{ALIAS, PREFIX, as_default, default_variable};
-
-#[allow(deprecated, reason = "names of release 0.1.0")]
-pub use deprecated::{Body, Given, Refused};

@@ -57,7 +57,7 @@ impl Agent {
 async fn test_env() -> (TestEnv, String) {
     let env = TestEnv::start().await;
     env.run_ok(&["sandbox", "create", "agent-1"]);
-    let issue = ["sandbox", "token", "agent-1", "--lifetime=5s", "--out"];
+    let issue = ["sandbox", "token", "agent-1", "--ttl=5s", "--out"];
     env.run_ok(&[&issue[..], &["token"]].concat());
     let first = fs::read_to_string(env.path().join("token")).unwrap();
     env.write("first", &first);

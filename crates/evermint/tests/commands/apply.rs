@@ -449,7 +449,7 @@ async fn a_client_keeps_its_secret_through_updates_and_reads_providers_by_label(
         readable
     };
     assert_eq!(readable().await, ["a", "b"]);
-    env.run_ok(&["provider", "update", "b", "--delete-label=team"]);
+    env.run_ok(&["provider", "update", "b", "--remove-label=team"]);
     assert_eq!(readable().await, ["a"]);
     env.run_ok(&["client", "update", "ci", "--provider=c"]);
     assert!(
@@ -462,7 +462,7 @@ async fn a_client_keeps_its_secret_through_updates_and_reads_providers_by_label(
         "client",
         "update",
         "ci",
-        "--delete-label=team",
+        "--remove-label=team",
         "--provider=b",
         "--remove-provider=c",
     ]);

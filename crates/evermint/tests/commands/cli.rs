@@ -75,7 +75,7 @@ fn both_spellings_of_a_command_are_understood() {
         "provider add --name vertex --type google-vertex --credential K",
         "provider get vertex --consistent",
         "provider list -A",
-        "provider update vertex --config a=b --delete-config c --expires-at K=never --if-version 3",
+        "provider update vertex --config a=b --remove-config c --credential-expires-at K=never --if-version 3",
         "provider delete a b c",
         "provider refresh status",
         "provider refresh-status vertex --credential-key K --watch",
@@ -146,7 +146,10 @@ fn invalid_input_is_refused_with_the_expected_form() {
             "provider refresh configure p --credential-key K --strategy s --replay-policy lax",
             "grace=30s",
         ),
-        ("provider update p --expires-at K=soon", "milliseconds"),
+        (
+            "provider update p --credential-expires-at K=soon",
+            "milliseconds",
+        ),
         (
             "provider update p --credential-expires-at K=1784160000",
             "not seconds",

@@ -291,7 +291,7 @@ async fn an_issuer_of_an_identity_rule_without_keys_is_a_problem() {
 async fn a_refused_client_secret_and_an_expired_static_key_are_found_until_they_are_replaced() {
     let env = TestEnv::start().await;
     env.create_crm_with_secret("wrong");
-    let key = ["--credential=KEY=value", "--expires-at=KEY=+3s"];
+    let key = ["--credential=KEY=value", "--credential-expires-at=KEY=+3s"];
     env.run_ok(&[&["provider", "create", "key", "--type=generic"], &key[..]].concat());
     let expired = "1 static credential has expired; for example, default/key/KEY";
     let ran = env

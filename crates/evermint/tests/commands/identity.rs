@@ -244,7 +244,7 @@ async fn a_watch_goes_on_with_the_token_that_took_the_place_of_its_own() {
         env.run_ok(&issue);
         std::fs::read_to_string(env.path().join(out)).unwrap()
     };
-    let first = token("--lifetime=8s", "first");
+    let first = token("--ttl=8s", "first");
     env.write("kept", &first);
     let watch = |file: &str| {
         let file = format!("--admin-token-file={file}");
@@ -261,7 +261,7 @@ async fn a_watch_goes_on_with_the_token_that_took_the_place_of_its_own() {
         (child, out)
     };
     let ((kept, _kept_out), (mut lost, _lost_out)) = (watch("kept"), watch("first"));
-    let next = token("--lifetime=10m", "next");
+    let next = token("--ttl=10m", "next");
     env.write("beside", &next);
     std::fs::rename(env.path().join("beside"), env.path().join("kept")).unwrap();
 

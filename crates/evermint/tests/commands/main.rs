@@ -26,7 +26,6 @@ mod expiry;
 mod explained_runs;
 mod files;
 mod first_setup;
-mod former;
 mod found;
 mod getting_started;
 mod grants;

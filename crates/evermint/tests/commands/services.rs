@@ -97,9 +97,9 @@ async fn no_client_shortens_the_lifetime_that_others_were_told() {
     let env = playing(&["https://gitlab.com/oauth/token"]).await;
     let lifetime = Duration::from_secs(12);
     create(&env, "gitlab", lifetime, &[]);
-    // After half of the lifetime, `--min-lifetime` causes a mint for other profiles.
+    // After half of the lifetime, `--min-ttl` causes a mint for other profiles.
     tokio::time::sleep(lifetime / 2).await;
-    expires_in(&env, "gitlab", &["--min-lifetime=1m"]).await;
+    expires_in(&env, "gitlab", &["--min-ttl=1m"]).await;
     let audit = env.run_ok(&["audit", "--provider=gitlab", "-o=json"]).out;
     assert!(audit.contains("first"), "{audit}");
     assert!(!audit.contains("short"), "{audit}");

@@ -10,7 +10,6 @@ mod addresses;
 mod console;
 pub mod export_target;
 pub mod file;
-pub mod former;
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -29,7 +28,6 @@ pub use evermint_process::duration::cluster_setting;
 use evermint_process::exit::{advised, usage};
 use evermint_process::input::read_file;
 pub use evermint_process::logs::LogFormat;
-use former::Former;
 use serde::{Deserialize, Serialize};
 
 use crate::settings::export_target::ExportTarget;
@@ -106,8 +104,7 @@ pub const LOG_FILTER: &str = "info,openraft=off,ractor=warn";
 pub const TEST_BUILD: bool = cfg!(any(debug_assertions, feature = "failpoints"));
 
 /// Authentication between replicas.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, clap::ValueEnum)]
-#[serde(rename_all = "kebab-case")]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PeerTls {
     /// Mutual TLS by certificates that the cluster signs itself; replicas join by a token.
     BuiltIn,
@@ -132,20 +129,17 @@ macro_rules! settings {
         #[serde(deny_unknown_fields)]
         pub struct Layer {
             $($(#[$meta])* $name: Option<$type>,)*
-            #[command(flatten)]
-            #[serde(skip)]
-            former: Former,
         }
 
         impl Layer {
             /// Returns these settings, completed with those of `below`.
             fn over(self, below: Self) -> Self {
-                Self { $($name: self.$name.or(below.$name),)* former: self.former.over(below.former) }
+                Self { $($name: self.$name.or(below.$name),)* }
             }
 
             /// Returns these settings, completed with the defaults.
             fn resolve(self) -> Settings {
-                Settings { $($name: setting!(@resolve $kind self.$name, $default),)* former: self.former, peer_tls_required: false }
+                Settings { $($name: setting!(@resolve $kind self.$name, $default),)* peer_tls_required: false }
             }
         }
 
@@ -154,8 +148,6 @@ macro_rules! settings {
         #[allow(missing_docs, reason = "documented as flags, in `settings!`")]
         pub struct Settings {
             $(pub $name: setting!(@type $kind $type),)*
-            #[serde(skip)]
-            pub former: Former,
             /// Keeps mutual TLS on the peer port, which `insecure_loopback` would otherwise open to
             /// every local user.
             #[serde(skip)]
@@ -470,10 +462,12 @@ settings! {
     /// Maximum average calls per second for one sandbox or operator. Bursts may be twice as large.
     #[arg(long, value_name = "N", help_heading = "Limits")]
     value limit_calls_per_second: u32 = 1_000;
-    /// Maximum number of credentials per workspace. The limit for sandboxes is the same, and the
-    /// limit for providers is a fifth of it.
+    /// Maximum number of credentials per workspace. The limit for sandboxes is the same.
     #[arg(long, value_name = "N", help_heading = "Limits")]
     value limit_credentials: usize = 100_000;
+    /// Maximum number of providers per workspace. Default: a fifth of limit_credentials.
+    #[arg(long, value_name = "N", help_heading = "Limits")]
+    maybe limit_providers: usize = None;
     /// Maximum number of user connections per workspace, across all its connectors.
     #[arg(long, value_name = "N", help_heading = "Limits")]
     value limit_users: usize = 1_000_000;
@@ -498,8 +492,7 @@ impl Settings {
     /// A usage error for a file that cannot be read or that has unknown or malformed settings.
     pub fn load(flags: Layer, file: Option<&Path>) -> Result<Self> {
         let file = file.map(read).transpose()?.unwrap_or_default();
-        let settings = former::complete(flags.renamed().over(file.renamed()).resolve())?;
-        Ok(settings.with_bare_peer_addresses())
+        Ok(flags.over(file).resolve().with_bare_peer_addresses())
     }
 
     /// The settings in the text of a file, over the defaults.
@@ -507,8 +500,7 @@ impl Settings {
     /// # Errors
     /// As [`load`](Self::load).
     pub fn from_toml(text: &str) -> Result<Self> {
-        let settings = former::complete(parse(text)?.renamed().resolve())?;
-        Ok(settings.with_bare_peer_addresses())
+        Ok(parse(text)?.resolve().with_bare_peer_addresses())
     }
 
     /// Peers are addressed as `HOST:PORT`. The API's address beside them is a URL, so people write
@@ -552,11 +544,10 @@ impl Settings {
                 return Err(usage(format!("{names} exclude each other: give one")));
             }
         }
-        self.check_former()?;
         self.console()?;
         if self.kek_file.is_none()
             && self.kek_command.is_empty()
-            && std::env::var_os(self.former.kek_variable()).is_none()
+            && std::env::var_os(KEK_VARIABLE).is_none()
         {
             return Err(advised(
                 "no key-encryption key: none of --kek-file, --kek-command and EVERMINT_KEK is given",
@@ -633,9 +624,7 @@ impl Settings {
     /// Authentication between replicas.
     pub fn peer_tls(&self) -> PeerTls {
         let insecure = self.insecure_loopback || self.insecure_network;
-        let configured = if let Some(chosen) = self.former.peer_tls {
-            chosen
-        } else if self.peer_tls_ca.is_some() {
+        let configured = if self.peer_tls_ca.is_some() {
             PeerTls::Files
         } else if insecure && self.join_token_file.is_none() {
             PeerTls::Off
@@ -712,9 +701,6 @@ impl Settings {
 /// Adds the environment variable and the default to a flag's help.
 pub fn describe(arg: clap::Arg) -> clap::Arg {
     let name = arg.get_id().to_string();
-    if former::NAMES.contains(&name.as_str()) {
-        return arg.env(format!("EVERMINT_{}", name.to_ascii_uppercase()));
-    }
     if !NAMES.contains(&name.as_str()) {
         return arg;
     }
@@ -748,9 +734,7 @@ fn read(path: &Path) -> Result<Layer> {
 
 /// Parses a file: `[api] listen` and `api_listen` are the same setting.
 fn parse(text: &str) -> Result<Layer> {
-    let mut table = file::table(text)?;
-    let invalid = file::wrong_value;
-    let former = former::take(&mut table).try_into().map_err(invalid)?;
+    let table = file::table(text)?;
     let mut flat = toml::Table::new();
     for (key, value) in table {
         match value {
@@ -771,8 +755,7 @@ fn parse(text: &str) -> Result<Layer> {
             value => drop(flat.insert(key, value)),
         }
     }
-    let layer = flat.try_into().map_err(invalid)?;
-    Ok(Layer { former, ..layer })
+    flat.try_into().map_err(file::wrong_value)
 }
 
 /// Reads the settings of the cluster, which have the same form in `evermint cluster settings set`.

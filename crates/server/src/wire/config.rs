@@ -87,7 +87,7 @@ pub(crate) fn node(
 
     config.peers.clone_from(&settings.peers);
     config.bootstrap = Some(evermint_replica::BootstrapConfig {
-        expect: settings.bootstrap_expect.or(settings.former.expect()),
+        expect: settings.bootstrap_expect,
         is_vetoed: false,
         settings: settings.cluster.clone(),
         data_key: FIRST_DATA_KEY,
@@ -103,7 +103,7 @@ pub(crate) fn node(
         PeerTls::Files => settings.peer_tls_files().map(Tls::Files),
     };
 
-    config.timing = settings.former.timing(timing(settings));
+    config.timing = timing(settings);
     config.log_bytes = settings.store_log_kib.saturating_mul(1 << 10);
     Ok(config)
 }
@@ -205,7 +205,7 @@ pub(crate) fn gateway(
             version: env!("CARGO_PKG_VERSION"),
             ..ReadLimits::default()
         },
-        bounds: settings.former.bounds(bounds(settings)),
+        bounds: bounds(settings),
         admin,
         oidc: oidc(settings),
         certificates: settings.api_client_ca.clone().map(|ca| ClientCertificates {
@@ -238,7 +238,9 @@ fn bounds(settings: &Settings) -> Bounds {
         trusted_proxies: settings.api_trusted_proxies.clone(),
         calls_per_second: settings.limit_calls_per_second,
         calls_burst: settings.limit_calls_per_second.saturating_mul(2),
-        providers: settings.limit_credentials.div_ceil(5),
+        providers: settings
+            .limit_providers
+            .unwrap_or(settings.limit_credentials.div_ceil(5)),
         credentials: settings.limit_credentials,
         sandboxes: settings.limit_credentials,
         users: settings.limit_users,

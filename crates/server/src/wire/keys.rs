@@ -31,7 +31,7 @@ use futures::StreamExt as _;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::settings::Settings;
+use crate::settings::{KEK_FORMER_VARIABLE, KEK_VARIABLE, Settings};
 
 /// How often the leader checks whether keys have to be rotated.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -73,12 +73,11 @@ fn read(settings: &Settings) -> Result<Keyring> {
         None => Ok(None),
     };
 
-    let variable = settings.former.kek_variable();
-    let kek = from(&settings.kek_file, &settings.kek_command, variable)?;
+    let kek = from(&settings.kek_file, &settings.kek_command, KEK_VARIABLE)?;
     let former = from(
         &settings.kek_former_file,
         &settings.kek_former_command,
-        settings.former.former_kek_variable(),
+        KEK_FORMER_VARIABLE,
     )?;
 
     let kek = kek.ok_or_else(|| anyhow!("no key-encryption key is given"))?;

@@ -175,22 +175,3 @@ async fn calls_are_listed_by_each_replica_and_cost_no_log_entry() {
     cluster.start_one(0);
     has_all(&cluster, 0, CALLS).await;
 }
-
-#[tokio::test(flavor = "multi_thread")]
-async fn an_agent_of_the_last_release_gets_no_token_that_has_rules() {
-    let api = Api::start().await;
-    let old = release("0.1.1");
-    let cluster = start(&api).await;
-    let (_agent, url) = agent(&old, &cluster, 0, "").await;
-    assert_eq!(call(&url).await.0, 200);
-    run(&cluster, 0, "sandbox attach box models --access=read-only").unwrap();
-    eventually(
-        "the agent says why it has no token",
-        BOUND,
-        async || match call(&url).await {
-            (503, said) if said.contains("has rules") => Ok(()),
-            other => Err(format!("{other:?}")),
-        },
-    )
-    .await;
-}

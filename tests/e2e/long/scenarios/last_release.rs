@@ -22,21 +22,15 @@ async fn replicas_of_the_last_release_are_replaced_without_a_failed_read_or_a_lo
     upgrade_from(LAST_RELEASE).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn an_upgrade_may_skip_a_release() {
-    upgrade_from("0.1.1").await;
-}
-
 #[test]
 fn up_and_doctor_report_a_personal_replica_of_the_last_release_until_it_is_restarted() {
     let script = r#"exec 2>&1; trap '"$new" down' EXIT
         "$old" up --api-listen 127.0.0.1:$port --peer-listen 127.0.0.1:0 --admin-listen 127.0.0.1:0
-        # A replica of 0.1.6 reports itself as silent for a moment after its first start.
         for try in $(seq 50); do "$old" doctor >/dev/null && break; sleep 0.1; done
         "$new" up; "$new" doctor
         "$new" down; "$new" up; "$new" up; "$new" doctor"#;
     let mut shell = Cli::default()
-        .with("old", release("0.1.6"))
+        .with("old", release(LAST_RELEASE))
         .with("new", evermint())
         .with("port", evermint_ports::free_port().to_string())
         .shell();
@@ -47,165 +41,14 @@ fn up_and_doctor_report_a_personal_replica_of_the_last_release_until_it_is_resta
     let (before, after) = output.split_once("local replica stopped").unwrap();
     // A release that is built from the history has a suffix after its number.
     let new_version = concat!(", but this program is version ", env!("CARGO_PKG_VERSION"));
-    for words in ["version 0.1.6", new_version, "evermint down && evermint up"] {
+    for words in [
+        &format!("version {LAST_RELEASE}"),
+        new_version,
+        "evermint down && evermint up",
+    ] {
         assert_eq!(before.matches(words).count(), 2, "{output}");
         assert!(!after.contains(words), "{output}");
     }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn new_options_are_refused_until_the_last_replica_is_upgraded() {
-    let mut cluster = Cluster::start(Options {
-        binary: Some(release("0.1.6")),
-        ..Options::default()
-    })
-    .await;
-    let words = |line: &'static str| Vec::from_iter(line.split(' '));
-    let cli = cluster.cli();
-    let succeeds = |args: &[&str]| cli.run(args).succeeds().out;
-    succeeds(&words(
-        "provider create llm --type openai --credential OPENAI_API_KEY=by-hand",
-    ));
-
-    let profile = tempfile::NamedTempFile::with_suffix(".yaml").unwrap();
-    let text = "{id: crm, display_name: CRM, credentials: [{name: key, env_vars: [CRM_KEY]}], servers: [{}]}";
-    std::fs::write(&profile, text).unwrap();
-    let commands = [
-        words("provider create other --type openai --command key"),
-        words("provider update llm --command key"),
-        vec![
-            "provider",
-            "profile",
-            "import",
-            "-f",
-            profile.path().to_str().unwrap(),
-        ],
-    ];
-
-    for n in 0..cluster.len() {
-        assert!(cluster.terminate(n, BOUND).success());
-        let settings = std::fs::read_to_string(cluster.config(n)).unwrap();
-        let command = "[exec.commands.key]\ncommand = ['/bin/echo', 'from-command']\nworkspaces = ['default']";
-        std::fs::write(cluster.config(n), format!("{settings}\n{command}\n")).unwrap();
-        cluster.start_one_of(n, evermint());
-        cluster.ready(BOUND).await;
-
-        if n == 0 {
-            let said_by_old = ["all replicas", "all replicas", "servers is unknown"];
-            for (command, by_old) in commands.iter().zip(said_by_old) {
-                assert_refused_by(&cluster, 0, command, "all replicas");
-                assert_refused_by(&cluster, 1, command, by_old);
-            }
-            assert!(succeeds(&words("credential env --provider llm")).contains("by-hand"));
-        }
-    }
-
-    eventually("the first command is accepted", BOUND, async || {
-        cluster.cli().run(&commands[0]).checked()
-    })
-    .await;
-    for command in &commands[1..] {
-        succeeds(command);
-    }
-    assert!(succeeds(&words("credential env --provider llm")).contains("from-command"));
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn nobody_is_added_while_one_replica_knows_no_people() {
-    let mut cluster = Cluster::start(Options {
-        binary: Some(release("0.1.10")),
-        ..Options::default()
-    })
-    .await;
-    let dir = tempfile::tempdir().unwrap();
-    let token = dir.path().join("token");
-    let out = format!("--out={}", token.display());
-    let add = ["person", "add", "alice", "--role=reader@*", &out];
-
-    for n in 0..cluster.len() {
-        if n == cluster.len() - 1 {
-            for asked in 0..cluster.len() {
-                assert_refused_by(&cluster, asked, &add, "upgrade all replicas");
-            }
-            assert!(!token.exists());
-        }
-        assert!(cluster.terminate(n, BOUND).success());
-        cluster.start_one_of(n, evermint());
-        cluster.ready(BOUND).await;
-    }
-
-    eventually("the person is added", BOUND, async || {
-        cluster.cli().run(&add[..]).checked()
-    })
-    .await;
-    for n in 0..cluster.len() {
-        let alice = cluster
-            .cli_at([n])
-            .with("EVERMINT_ADMIN_TOKEN_FILE", &token);
-        assert!(alice.run("whoami").succeeds().out.contains("person:alice"));
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_replica_of_the_last_release_never_makes_a_backend_a_reader() {
-    let mut cluster = Cluster::start(Options {
-        binary: Some(release("0.1.7")),
-        ..Options::default()
-    })
-    .await;
-    let words = |line: &'static str| Vec::from_iter(line.split(' '));
-    for line in [
-        "provider create llm --type openai --credential OPENAI_API_KEY=made-up",
-        "sandbox create box",
-    ] {
-        cluster.cli().run(line).succeeds();
-    }
-    let commands = [
-        words("client create app --backend --provider llm"),
-        words("sandbox attach box llm --deny-tool delete"),
-    ];
-
-    for n in 0..cluster.len() {
-        assert!(cluster.terminate(n, BOUND).success());
-        cluster.start_one_of(n, evermint());
-        cluster.ready(BOUND).await;
-        if n > 0 {
-            continue;
-        }
-
-        for (command, by_old) in commands.iter().zip(["all replicas", "deny_rules"]) {
-            assert_refused_by(&cluster, 0, command, "all replicas");
-            assert_refused_by(&cluster, 1, command, by_old);
-        }
-
-        // A program that does not ask for the feature level first gets a refusal too.
-        let request = evermint_proto::v1::CreateClientRequest {
-            name: "app".to_owned(),
-            backend: Some(evermint_proto::v1::Backend {
-                providers: vec!["llm".to_owned()],
-                ..Default::default()
-            }),
-            ..Default::default()
-        };
-        for replica in 0..2 {
-            let mut clients = ClientsClient::new(cluster.admin().on(replica));
-            let created = clients.create_client(request.clone()).await;
-            assert!(created.is_err(), "replica {replica}: {created:?}");
-        }
-    }
-
-    eventually("the backend is accepted", BOUND, async || {
-        cluster.cli().run(&commands[0]).checked()
-    })
-    .await;
-    cluster.cli().run(&commands[1]).succeeds();
-}
-
-/// The exit code depends on which side notices first that the cluster is too old.
-fn assert_refused_by(cluster: &Cluster, n: usize, args: &[&str], reason: &str) {
-    let ran = cluster.cli_at([n]).run(args);
-    let code = if ran.code == Some(2) { 2 } else { 1 };
-    ran.fails_with(code, reason);
 }
 
 async fn upgrade_from(version: &str) {

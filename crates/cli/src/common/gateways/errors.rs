@@ -221,19 +221,10 @@ pub(super) fn field_errors(status: &Status) -> Vec<FieldError> {
     let violations = request.flat_map(|request| request.field_violations);
     violations
         .map(|v| {
-            let problem = describe_violation(&v.field, &v.description);
+            let problem = hints::target().complete(&v.description);
             FieldError::new(v.field, problem)
         })
         .collect()
-}
-
-fn describe_violation(field: &str, description: &str) -> String {
-    // `--command` sets this material. A replica before 0.1.7 cannot say that it is too old for it.
-    if field.ends_with(r#"["format"]"#) && description.starts_with("is not a material of exec") {
-        return "is unknown to this replica: a key from a command needs 0.1.7 on all replicas"
-            .to_owned();
-    }
-    hints::target().complete(description)
 }
 
 #[cfg(test)]

@@ -1,6 +1,5 @@
 //! Output of commands: text for people, or JSON or YAML for programs.
 
-mod former;
 pub(crate) mod parts;
 
 use anyhow::Result;
@@ -101,24 +100,19 @@ impl OutputFormat {
     }
 }
 
-/// The JSON form, with a line end. Fields keep the order of their Rust type, unless [`former`] adds
-/// fields: that goes through a [`serde_json::Value`].
+/// The JSON form, with a line end. Fields keep the order of their Rust type.
 fn to_json<T: Serialize>(result: &T, is_pretty: bool) -> Result<String> {
-    let mut tree = serde_json::to_value(result)?;
-    let text = match (former::add_fields(&mut tree), is_pretty) {
-        (true, true) => serde_json::to_string_pretty(&tree),
-        (true, false) => serde_json::to_string(&tree),
-        (false, true) => serde_json::to_string_pretty(result),
-        (false, false) => serde_json::to_string(result),
+    let text = if is_pretty {
+        serde_json::to_string_pretty(result)
+    } else {
+        serde_json::to_string(result)
     };
     Ok(text? + "\n")
 }
 
 /// Converts the JSON form to YAML.
 fn to_yaml<T: Serialize>(result: &T) -> Result<String> {
-    let mut tree = serde_json::to_value(result)?;
-    former::add_fields(&mut tree);
-    Ok(serde_saphyr::to_string(&tree)?)
+    Ok(serde_saphyr::to_string(&serde_json::to_value(result)?)?)
 }
 
 /// Renders a page in the style of standard output.

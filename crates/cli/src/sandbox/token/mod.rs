@@ -20,12 +20,7 @@ pub struct IssueArgs {
     /// The sandbox's name.
     sandbox: String,
     /// Lifetime of the token; at most a day. A sandbox can renew its token while it is valid.
-    #[arg(
-        long = "ttl",
-        alias = "lifetime",
-        value_name = "TIME",
-        default_value = "1h"
-    )]
+    #[arg(long = "ttl", value_name = "TIME", default_value = "1h")]
     lifetime: Time,
     /// Accept the token only from an agent with this client certificate, in PEM. Start the agent
     /// with --client-cert and --client-key.

@@ -36,6 +36,8 @@ impl Cluster for Services {
         let replica = &self.operations.replica;
         let mut status = encode_status(&status.await?, replica);
         self.operations
+            .ports
+            .control
             .erase_up_to(evermint_core::id::Position(request.erase_up_to));
         if request.checks {
             status.checks = self.operations.ports.control.checks().await;

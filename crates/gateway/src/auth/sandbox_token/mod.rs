@@ -6,8 +6,6 @@
 //! deleted or its tokens are revoked, which increments the epoch. Its times are dates, by the
 //! corrected cluster clock.
 
-mod former;
-
 use std::time::Duration;
 
 use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair};
@@ -303,8 +301,7 @@ pub(crate) fn verify(state: &State, token: &[u8]) -> Option<SandboxClaims> {
     // `SandboxClaims::check` compares it with the cluster clock.
     validation.validate_exp = false;
     let claims = jsonwebtoken::decode::<JwtClaims>(token, &key, &validation);
-    let claims = claims.ok().map(|token| token.claims);
-    let claims = claims.or_else(|| former::claims(token, &key))?;
+    let claims = claims.ok()?.claims;
     let certificate = match claims.cnf {
         Some(bound) => Some(Thumbprint::parse(&bound.certificate)?),
         None => None,
@@ -405,35 +402,6 @@ mod tests {
         let claims = verify(state, token.as_bytes()).expect("signed here");
         assert_eq!(claims.sandbox, SandboxId(1));
         assert_eq!(claims.check(state, now), expected);
-    }
-
-    #[test]
-    fn a_token_of_release_44ad7b5_is_good_until_its_end_or_its_revocation() {
-        let (mut state, private) = world();
-        let signed = |private: &Secret, issuer: &str| {
-            let id = SandboxId(1).to_string();
-            let claims = serde_json::json!({
-                "iss": issuer, "aud": issuer, "sub": format!("spiffe://openshell/sandbox/{id}"),
-                "iat": 1_700_000_000, "exp": 1_700_003_600, "sandbox_id": id, "epoch": 4,
-            });
-            let header = Header {
-                kid: Some(KEY.to_string()),
-                ..Header::new(Algorithm::EdDSA)
-            };
-            let signer = EncodingKey::from_ed_der(private.expose());
-            jsonwebtoken::encode(&header, &claims, &signer).unwrap()
-        };
-        let issuer = "openshell-gateway:openshell";
-        let text = signed(&private, issuer);
-        check(&state, NOW, &text, Ok(()));
-        check(&state, NOW + LIFETIME, &text, Err(TokenError::Expired));
-        for other in [signed(&world().1, issuer), signed(&private, "other")] {
-            assert_eq!(verify(&state, other.as_bytes()), None);
-        }
-        let mut revoked = sandbox(1);
-        revoked.token_epoch += 1;
-        state.sandboxes.insert(SandboxId(1), Arc::new(revoked));
-        check(&state, NOW, &text, Err(TokenError::Revoked));
     }
 
     #[test]

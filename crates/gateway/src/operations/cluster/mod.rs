@@ -4,7 +4,6 @@ pub(crate) mod audit;
 mod audit_owners;
 mod audit_subject;
 pub(crate) mod diagnosis;
-mod erasure;
 pub(crate) mod identity;
 pub(crate) mod keys;
 mod workspaces;
