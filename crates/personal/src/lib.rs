@@ -21,6 +21,7 @@ use evermint_core::suggest;
 use evermint_process::exit::advised;
 use evermint_process::stdio::note;
 use evermint_replica::Node;
+use evermint_server::backups::search::earlier_cluster;
 use evermint_server::serve::ServeArgs;
 use evermint_server::settings::Settings;
 use evermint_server::{key_file, new_cluster};
@@ -147,7 +148,7 @@ async fn create_missing(replica: &ReplicaDirectory, settings: &Settings) -> Resu
     let kek = replica.kek_file();
     let has_data = !Node::is_new(&settings.data_dir);
 
-    if !has_data && let Err(error) = new_cluster::refuse_second_cluster(settings).await {
+    if !has_data && let Some(found) = earlier_cluster(settings).await? {
         let (backups, data) = (settings.backup_path(), settings.data_dir.display());
         let restore = match replica.settings_file() {
             file if file.exists() => suggest!("cluster restore --config {}", file.display()),
@@ -159,7 +160,7 @@ async fn create_missing(replica: &ReplicaDirectory, settings: &Settings) -> Resu
             ),
         };
         return Err(advised(
-            error.to_string(),
+            format!("the replica has no data, and {found}"),
             format!("restore it with {restore}, or move the backups away to start empty"),
         ));
     }

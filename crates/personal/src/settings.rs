@@ -76,10 +76,11 @@ pub fn effective_settings(args: ServeArgs) -> Result<Settings> {
     let settings = args.settings()?;
 
     if let Some(replica) = ReplicaDirectory::personal()
-        && replica
-            .settings_file()
-            .canonicalize()
-            .is_ok_and(|own| Some(own) == file)
+        && (settings.data_dir == replica.data_dir()
+            || replica
+                .settings_file()
+                .canonicalize()
+                .is_ok_and(|own| Some(own) == file))
         && refuse_other_replica(&replica, &settings).is_ok()
     {
         return Ok(with_fixed(&replica, settings));

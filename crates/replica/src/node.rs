@@ -394,33 +394,17 @@ impl Node {
     pub async fn remove_replica(
         &self,
         by: Option<Origin>,
-        removal: RemoveReplica,
+        mut removal: RemoveReplica,
     ) -> Result<(), Error> {
+        let (local, replica) = (&self.0.local, removal.replica);
+
         // The running mints may still finish, so the grants are checked after the drain.
         self.check_removal(&RemoveReplica {
             keeps_grants: false,
             ..removal
         })?;
-        drain::run(&self.0.local, by.clone(), removal.replica).await?;
-        self.remove_drained(by, removal).await
-    }
+        drain::run(local, by.clone(), replica).await?;
 
-    fn check_removal(&self, removal: &RemoveReplica) -> Result<(), Error> {
-        let state = self.state();
-        if state.replicas.len() == 1 && state.replicas.contains_key(&removal.replica) {
-            let problem = "the last replica of a cluster cannot be removed";
-            return Err(Error::Config(problem.to_owned()));
-        }
-        members::may_remove(&self.0.local, removal.replica)?;
-        Ok(evermint_core::removal::check(&state, removal)?)
-    }
-
-    async fn remove_drained(
-        &self,
-        by: Option<Origin>,
-        mut removal: RemoveReplica,
-    ) -> Result<(), Error> {
-        let (local, replica) = (&self.0.local, removal.replica);
         self.check_removal(&removal)?;
         if !self.state().has(Feature::Custody) {
             removal = RemoveReplica::unconditional(replica);
@@ -434,6 +418,16 @@ impl Node {
             Err(refusal) => return Err(refusal.into()),
         }
         members::vote_removed(local, replica).await
+    }
+
+    fn check_removal(&self, removal: &RemoveReplica) -> Result<(), Error> {
+        let state = self.state();
+        if state.replicas.len() == 1 && state.replicas.contains_key(&removal.replica) {
+            let problem = "the last replica of a cluster cannot be removed";
+            return Err(Error::Config(problem.to_owned()));
+        }
+        members::may_remove(&self.0.local, removal.replica)?;
+        Ok(evermint_core::removal::check(&state, removal)?)
     }
 
     /// Makes these replicas the voters, for the caller `by`. Without any, the leader chooses the
@@ -480,7 +474,8 @@ impl Node {
         };
         // A newly elected leader does not know yet which standbys can take over.
         let deadline = Instant::now() + local.timing.stable_after + local.timing.propose;
-        while let Err(error) = self.remove_drained(None, me.clone()).await {
+        // The drain keeps this replica from minting if it restarts before its removal is applied.
+        while let Err(error) = self.remove_replica(None, me.clone()).await {
             if !matches!(error, Error::NoMajority { .. }) || Instant::now() > deadline {
                 return Err(error);
             }

@@ -14,6 +14,7 @@ use evermint_files::{Placement, write_atomically};
 use evermint_process::exit::{advised, usage};
 use evermint_process::stdio::note;
 use evermint_replica::{Error, Migrated, Node, Recovered, Survivor};
+use evermint_report::page::absolute;
 
 use crate::backups::search::{Located, earlier_cluster};
 use crate::settings::{Settings, file};
@@ -22,7 +23,7 @@ use crate::wire::{JOURNAL, config, explain, keys};
 /// Creates the configured data directory as a new, empty cluster.
 ///
 /// # Errors
-/// Errors of the directory, and of [`refuse_second_cluster`].
+/// Errors of the directory, and if the places for backups have any or cannot be read.
 pub async fn init(settings: &Settings) -> Result<()> {
     if Node::is_new(&settings.data_dir) {
         refuse_second_cluster(settings).await?;
@@ -34,11 +35,11 @@ pub async fn init(settings: &Settings) -> Result<()> {
 }
 
 /// Keeps an empty cluster from taking the place of a lost one.
-///
-/// # Errors
-/// If the places of the `settings` have backups.
-pub async fn refuse_second_cluster(settings: &Settings) -> Result<()> {
-    match earlier_cluster(settings, |problem| note(&format!("warning: {problem}"))).await {
+async fn refuse_second_cluster(settings: &Settings) -> Result<()> {
+    match earlier_cluster(settings)
+        .await
+        .context("no cluster was created")?
+    {
         Some(found) => Err(advised(
             format!("no cluster was created, because {found}"),
             "restore that cluster (docs/guides/operations.md); to start empty, move its backups away, or choose another place for backups",
@@ -57,9 +58,15 @@ pub async fn restore(settings: &Settings, backup: &Located) -> Result<Restarted>
     let node = config::node(settings, &keyring, settings.api_listen)?;
     let (state, shared) = backup.read(&keyring).await?;
 
+    let written_at = absolute(state.date(state.meta.clock).0);
+
     create_journal(settings)?;
     let restored = evermint_replica::restore(&node, state).await;
     let restarted = restored.map_err(|error| explain(error, settings))?;
+    note(&format!(
+        "restored {}, whose last write is from {written_at}",
+        backup.origin
+    ));
     if let Some(shared) = shared {
         report_missing_settings(settings, &shared)?;
     }

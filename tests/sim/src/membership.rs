@@ -309,7 +309,21 @@ impl World {
             let has_ticket = tickets.into_iter().any(|ticket| ticket.owner == id);
             let mints = has_ticket || !replica.journal.is_empty();
             if !mints && !has_shards && self.may_remove(id) {
-                self.perform(vec![removal(state, id)], 1);
+                let is_drained = state
+                    .is_draining(id, state.meta.clock + Duration::from_millis(DRAIN / 2))
+                    || !state.has(Feature::Draining);
+                let drain = Command::DrainReplica(DrainReplica {
+                    replica: id,
+                    for_ms: DRAIN,
+                });
+                self.perform(
+                    vec![if is_drained {
+                        removal(state, id)
+                    } else {
+                        drain
+                    }],
+                    1,
+                );
             }
             return;
         }

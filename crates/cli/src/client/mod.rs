@@ -340,7 +340,7 @@ async fn rotate(args: ClientRotateArgs, client: &ClientContext) -> Result<()> {
 
     let old = match args.keep_old.as_millis() {
         0 => "invalid".to_owned(),
-        _ => format!("valid for {}", args.keep_old),
+        _ => format!("valid for at most {}", args.keep_old),
     };
     client.out.say(&format!(
         "client {name} has a new secret; the old one is {old}"

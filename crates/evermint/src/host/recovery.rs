@@ -11,6 +11,7 @@ use anyhow::Result;
 use clap::Args;
 use evermint_cli::common::out::OutputFormat;
 use evermint_cli::doctor::connect;
+use evermint_cli::personal::ReplicaDirectory;
 use evermint_core::apply::Restarted;
 use evermint_process::exit::{advised, usage};
 use evermint_process::stdio::note;
@@ -133,9 +134,6 @@ pub(crate) async fn restore(args: RestoreArgs, out: OutputFormat) -> Result<()> 
     }
 
     let restarted = new_cluster::restore(&settings, &backup).await?;
-    if args.backup.as_ref() != Some(&backup.path) {
-        note(&format!("restored {}", backup.origin));
-    }
     show(&settings, &restarted, out)
 }
 
@@ -212,9 +210,14 @@ fn show(settings: &Settings, restarted: &Restarted, out: OutputFormat) -> Result
         "suspended_people": restarted.suspended_people,
     });
     out.show_as(&result, |page| {
+        let is_personal = ReplicaDirectory::personal().is_some_and(|own| own.data_dir() == *dir);
+        let start = if is_personal {
+            "`evermint up`"
+        } else {
+            "`evermint serve`, using this directory as its --data-dir"
+        };
         page.line(format!(
-            "new cluster of one replica (replica {replica}) in {}: start it with `evermint \
-             serve`, using this directory as its --data-dir",
+            "new cluster of one replica (replica {replica}) in {}: start it with {start}",
             dir.display()
         ));
         page.line(

@@ -41,6 +41,7 @@ mod output_files;
 mod own_tokens;
 mod pasted_keys;
 mod people;
+mod personal_backups;
 mod prepare;
 mod proxies;
 mod refresh;

@@ -359,7 +359,13 @@ async fn a_replaced_kek_stays_in_the_directory_and_restores_its_backups() {
     operator.prepare("--restore old.backup --set backup.directory=");
     assert_eq!(operator.read("prod/127.0.0.2/kek.former"), kek);
     assert_ne!(operator.read("prod/admin-token"), token);
+    assert!(
+        operator
+            .prepare("--set limit.users=5")
+            .contains("earlier --restore")
+    );
     assert!(operator.path("prod/127.0.0.1/restore.backup").exists());
+    refused("127.0.0.1 127.0.0.22", "does not have all of these hosts");
     assert!(!operator.path("prod/127.0.0.2/restore.backup").exists());
 }
 
@@ -418,6 +424,16 @@ fn wrong_input_writes_nothing() {
         ),
         ("127.0.0.1 --set limit.user=1", "", "unknown setting"),
         ("127.0.0.1 --set limit.users=many", "", "whole number"),
+        (
+            "127.0.0.1 --set backup.remote=s3://bucket",
+            "",
+            "with the section [s3]",
+        ),
+        (
+            "127.0.0.1 --rclone-config settings",
+            "",
+            "needs --set backup.remote",
+        ),
         ("evermint", "", "name of the program"),
         ("0.0.0.0", "", "cannot connect to that address"),
         ("127.0.0.1", "[backups]", "unknown setting"),

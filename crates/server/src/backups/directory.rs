@@ -41,12 +41,12 @@ impl Directory {
         Ok(backups)
     }
 
-    /// The backups of other clusters, the oldest first.
-    pub(super) fn foreign(&self, now: CalendarMs) -> Result<Vec<Backup>> {
-        let (mut backups, own) = (list(&self.path)?, self.cluster());
+    /// Those of the `backups` that other clusters have written, the oldest first.
+    pub(super) fn foreign(&self, mut backups: Vec<Backup>, now: CalendarMs) -> Vec<Backup> {
+        let own = self.cluster();
         backups.retain(|backup| backup.cluster.as_ref().is_some_and(|id| *id != own));
         name::sort(&mut backups, now);
-        Ok(backups)
+        backups
     }
 
     /// Writes a backup, reads it back, and deletes this replica's oldest ones.
@@ -203,7 +203,7 @@ mod tests {
         expected.extend(others);
         expected.sort_unstable();
         assert_eq!(names(dir.path()), expected);
-        let foreign = backups.foreign(CalendarMs(5 * DAY)).unwrap();
+        let foreign = backups.foreign(list(dir.path()).unwrap(), CalendarMs(5 * DAY));
         assert_eq!(foreign, [Backup::parse(of_another_cluster).unwrap()]);
     }
 

@@ -1,7 +1,7 @@
 //! Scheduled backups. Each replica writes its own, at an interval and soon after an operator's
 //! change, and copies them to `backup.remote`.
 //!
-//! A second task looks for the backups of another cluster in the directory, which suggest that
+//! A second task looks for the backups of another cluster in those places, which suggest that
 //! this cluster started empty by accident.
 
 mod directory;
@@ -13,13 +13,14 @@ mod slots;
 use std::fs::{self, DirBuilder};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use evermint_core::apply::is_restarted;
 use evermint_core::id::Position;
 use evermint_core::port::StateView;
+use evermint_core::state::State;
 use evermint_core::time::CalendarMs;
 use evermint_replica::{BackupSource, BackupStatus, DiskSpace, Node};
 use evermint_report::words::counted;
@@ -29,7 +30,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use self::directory::Directory;
-use self::name::Kind;
+use self::name::{Backup, Kind};
 use self::remote::Remote;
 use crate::settings::Settings;
 
@@ -68,6 +69,7 @@ pub(crate) struct BackupSchedule {
     data_dir: PathBuf,
     every: Duration,
     node: Node,
+    writing: Arc<Mutex<()>>,
 }
 
 /// What the task that writes backups remembers. After a start, it saves and uploads once, since it
@@ -105,50 +107,63 @@ impl BackupSchedule {
             data_dir: settings.data_dir.clone(),
             every: settings.backup_every.get(),
             node: node.clone(),
+            writing: Arc::default(),
         }))
     }
 
     /// Keeps `finding` up to date: whether this cluster started empty beside the backups of another
     /// one. That happens if they could not be seen at its first start. Never returns.
     pub(crate) async fn report_foreign(self, finding: watch::Sender<Option<String>>) {
+        let (mut in_remote, mut list_at) = (None, Some(Instant::now()));
         loop {
-            let schedule = self.clone();
-            let found = tokio::task::spawn_blocking(move || schedule.describe_foreign()).await;
+            tokio::time::sleep(LOOK_EVERY).await;
 
-            // Errors are ignored here, because the task that writes backups reports a directory
-            // that cannot be read.
-            if let Ok(Ok(found)) = found {
-                let before = finding.send_replace(found.clone());
-                if let (None, Some(found)) = (before, found) {
+            // A restored cluster is expected to find the backups of the one that it continues.
+            let state = self.node.state();
+            if state.meta.settings.is_none() || is_restarted(&state) {
+                continue;
+            }
+            drop(state);
+
+            // The task that writes backups reports a place that cannot be read. Requests to the
+            // remote cost money, so they end with the first one that finds nothing.
+            if let Some(remote) = &self.remote
+                && list_at.is_some_and(|at| at <= Instant::now())
+            {
+                list_at = Some(Instant::now() + RETRY_AFTER);
+                if let Ok(backups) = remote.list().await {
+                    in_remote = self.describe_foreign(&remote.place, backups);
+                    list_at = list_at.filter(|_| in_remote.is_some());
+                }
+            }
+            let path = self.directory.path.clone();
+            if let Ok(Ok(backups)) =
+                tokio::task::spawn_blocking(move || directory::list(&path)).await
+            {
+                let place = self.directory.path.display().to_string();
+                let found = self
+                    .describe_foreign(&place, backups)
+                    .or_else(|| in_remote.clone());
+                if let (None, Some(found)) = (finding.send_replace(found.clone()), found) {
                     tracing::error!("{found}");
                 }
             }
-            tokio::time::sleep(LOOK_EVERY).await;
         }
     }
 
-    /// Describes the other cluster's backups, if there are any and this cluster was not restored.
-    /// Blocks.
-    fn describe_foreign(&self) -> Result<Option<String>> {
-        let state = self.node.state();
-
-        // A restored cluster is expected to find the backups of the one that it continues.
-        if state.meta.settings.is_none() || is_restarted(&state) {
-            return Ok(None);
-        }
-        let foreign = self.directory.foreign(self.node.wall())?;
-        Ok(foreign.last().map(|newest| {
-            format!(
-                "this cluster started empty, but {} has {} of another cluster; the newest is {}",
-                self.directory.path.display(),
-                counted(foreign.len(), "backup", "backups"),
-                newest.name
-            )
-        }))
+    fn describe_foreign(&self, place: &str, backups: Vec<Backup>) -> Option<String> {
+        let foreign = self.directory.foreign(backups, self.node.wall());
+        Some(format!(
+            "this cluster started empty, but {place} has {} of another cluster; the newest is {}",
+            counted(foreign.len(), "backup", "backups"),
+            foreign.last()?.name
+        ))
     }
 
-    /// Writes and uploads a backup whenever one is due, until `stop`.
+    /// Writes and uploads a backup whenever one is due, until `stop`. A replica that is alone then
+    /// saves its last changes, because no other one will.
     pub(crate) async fn run(self, stop: CancellationToken) {
+        let changed_before = self.node.state().meta.changed;
         let delay = slots::start_delay(self.directory.replica, self.every, &self.node.state());
         let mut progress = Progress {
             saved: None,
@@ -173,6 +188,14 @@ impl BackupSchedule {
             }
         };
         stop.run_until_cancelled::<_>(repeat).await;
+
+        let state = self.node.state();
+        if state.replicas.len() == 1
+            && state.meta.changed != progress.saved.unwrap_or(changed_before)
+            && let Err(error) = self.save(state, Kind::Change).await
+        {
+            tracing::error!(error = format!("{error:#}"), "the last backup has failed");
+        }
     }
 
     /// Does what is due. Returns the time until the next step.
@@ -214,20 +237,14 @@ impl BackupSchedule {
 
     /// Does nothing while this replica cannot catch up with a leader. Other checks report that.
     async fn write(&self, kind: Kind, progress: &mut Progress) -> Result<()> {
-        let now = self.node.wall();
         match self.node.read_index().await {
             Ok(position) if self.node.reached(position, CATCH_UP).await => {}
             Ok(_) | Err(_) => return Ok(()),
         }
 
-        let (schedule, state, began) = (self.clone(), self.node.state(), Instant::now());
+        let (state, began) = (self.node.state(), Instant::now());
         let changed = state.meta.changed;
-        let path = tokio::task::spawn_blocking(move || {
-            schedule.prepare_directory()?;
-            schedule.directory.write(&state, kind, now)
-        });
-        let path = path.await.context("the backup was aborted")??;
-        tracing::info!(path = %path.display(), "made a scheduled backup");
+        self.save(state, kind).await?;
 
         let gap = if kind == Kind::Change {
             CHANGE_GAP
@@ -236,7 +253,20 @@ impl BackupSchedule {
         };
         progress.next_change = Instant::now() + gap.max(began.elapsed() * CHANGE_GAP_FACTOR);
         (progress.saved, progress.change_due) = (Some(changed), None);
-        (progress.newest, progress.is_uploaded) = (Some(now), false);
+        (progress.newest, progress.is_uploaded) = (Some(self.node.wall()), false);
+        Ok(())
+    }
+
+    async fn save(&self, state: Arc<State>, kind: Kind) -> Result<()> {
+        let schedule = self.clone();
+        let path = tokio::task::spawn_blocking(move || {
+            // A backup that was cut off by a stop may still be writing the same temporary file.
+            let _writing = schedule.writing.lock();
+            schedule.prepare_directory()?;
+            schedule.directory.write(&state, kind, schedule.node.wall())
+        });
+        let path = path.await.context("the backup was aborted")??;
+        tracing::info!(path = %path.display(), "made a scheduled backup");
         Ok(())
     }
 

@@ -71,5 +71,5 @@ impl Backup {
 /// Puts the oldest first. A backup dated after `now` was made while a clock was wrong, and counts as
 /// the oldest.
 pub(super) fn sort(backups: &mut [Backup], now: CalendarMs) {
-    backups.sort_by_key(|backup| (backup.date <= now, backup.date));
+    backups.sort_by_key(|backup| (backup.date <= now, backup.date, backup.kind == Kind::Change));
 }

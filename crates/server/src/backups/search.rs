@@ -76,7 +76,7 @@ impl Located {
                     local.display(),
                     places.unwrap_or_default()
                 ),
-                "name a backup file, or its directory",
+                "name a backup file or its directory, or set backup.remote",
             ));
         };
 
@@ -142,11 +142,12 @@ impl Located {
 }
 
 /// Describes the newest backup in the places of the `settings`, which shows that there was a cluster.
-/// A place that cannot be read must not prevent a first start, so that only causes a `warning`.
-pub(crate) async fn earlier_cluster(settings: &Settings, warning: impl Fn(&str)) -> Option<String> {
-    let newest_in = |place: &str, listed: Result<Vec<Backup>>| {
-        let listed = listed.inspect_err(|error| warning(&format!("{error:#}")));
-        let newest = take_newest(&mut listed.ok()?)?;
+///
+/// # Errors
+/// If a place cannot be read.
+pub async fn earlier_cluster(settings: &Settings) -> Result<Option<String>> {
+    let describe = |place: &str, mut backups| {
+        let newest = take_newest(&mut backups)?;
         Some(format!(
             "{place} has backups of an earlier cluster; the newest is {}",
             newest.name
@@ -154,11 +155,13 @@ pub(crate) async fn earlier_cluster(settings: &Settings, warning: impl Fn(&str))
     };
 
     let local = settings.backup_path();
-    if let Some(found) = newest_in(&local.display().to_string(), directory::list(&local)) {
-        return Some(found);
+    match (
+        describe(&local.display().to_string(), directory::list(&local)?),
+        Remote::new(settings),
+    ) {
+        (None, Some(remote)) => Ok(describe(&remote.place, remote.list().await?)),
+        (found, _) => Ok(found),
     }
-    let remote = Remote::new(settings)?;
-    newest_in(&remote.place, remote.list().await)
 }
 
 fn take_newest(backups: &mut Vec<Backup>) -> Option<Backup> {

@@ -200,7 +200,7 @@ impl Monitor {
             "foreign-backups",
             self.foreign_backups.borrow().clone(),
             "if that cluster's data was lost, restore the newest backup that any replica has (docs/guides/operations.md); \
-             otherwise, move its backups out of `backup.directory`",
+             otherwise, move its backups away",
         ));
         checks.push(critical(
             "audit-export",

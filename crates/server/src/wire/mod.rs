@@ -201,9 +201,13 @@ impl RunningReplica {
     }
 }
 
-/// Whether backups show that a new cluster would take the place of a lost one.
+/// Whether backups show that a new cluster would take the place of a lost one. A place that
+/// cannot be read must not prevent a first start, so the check `foreign-backups` covers that.
 async fn had_cluster(settings: &Settings) -> bool {
-    let found = earlier_cluster(settings, |problem| tracing::warn!("{problem}")).await;
+    let found = earlier_cluster(settings).await;
+    let found = found
+        .inspect_err(|error| tracing::warn!("{error:#}"))
+        .unwrap_or_default();
     if let Some(found) = &found {
         tracing::warn!(
             "this replica joins a cluster, but starts none, because {found}; if all data is lost, \

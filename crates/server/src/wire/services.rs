@@ -171,8 +171,12 @@ impl Services<'_> {
             move |schedule| schedule.report_foreign(finding.clone()),
         );
         let stop = parts.stop.clone();
-        parts.until_stop("the scheduled backups", schedule, move |schedule| {
-            schedule.run(stop.clone())
+        let name = "the scheduled backups";
+        let backups = supervise(name, move || schedule.clone().run(stop.clone()));
+        let backups = parts.kill.clone().run_until_cancelled_owned(backups);
+        parts.spawn(name, async {
+            backups.await;
+            Ok(true)
         });
         Ok(())
     }

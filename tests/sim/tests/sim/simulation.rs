@@ -94,7 +94,7 @@ const REACHED: &[&str] = &[
 ];
 
 fn number(variable: &str) -> Option<u64> {
-    env::var(variable).ok()?.parse().ok()
+    Some(env::var(variable).ok()?.parse().expect(variable))
 }
 
 #[test]

@@ -11,7 +11,8 @@ use evermint_cli::context::prepared::{
 };
 use evermint_core::cluster_ca::sha256;
 use evermint_files::{Placement, TEXT_MAX, write_atomically};
-use evermint_process::exit::advised;
+use evermint_process::exit::{advised, usage};
+use evermint_process::input::read_file;
 use evermint_server::key_file;
 
 use super::certificates::{Authority, Issued};
@@ -126,6 +127,45 @@ impl ClusterDirectory<'_> {
         write_private(&self.file(name), &content)
     }
 
+    /// Refuses a remote that the hosts could not know. `given` replaces this directory's file.
+    pub(super) fn check_remote(
+        &self,
+        settings: &SharedSettings,
+        given: Option<&Path>,
+    ) -> Result<()> {
+        let config = given.map_or_else(|| self.text(RCLONE_CONFIG), read_file)?;
+        let remote = settings.resolved.backup_remote.as_deref();
+        match remote.and_then(|remote| remote.split([':', ',']).next()) {
+            None if given.is_some() => Err(usage(
+                "--rclone-config needs --set backup.remote=REMOTE:PATH",
+            )),
+            Some(name)
+                if !name.is_empty()
+                    && !config
+                        .lines()
+                        .any(|line| line.trim() == format!("[{name}]")) =>
+            {
+                Err(usage(format!(
+                    "backup.remote needs an --rclone-config with the section [{name}]"
+                )))
+            }
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    /// The host whose folder has a backup.
+    pub(super) fn pending_restore(&self) -> Option<Host> {
+        let mut hosts = self.hosts().into_iter();
+        hosts.find(|host| self.file(host.as_str()).join(BACKUP).exists())
+    }
+
+    pub(super) fn cancel_restore(&self) -> Result<()> {
+        if let Some(host) = self.pending_restore() {
+            fs::remove_file(self.file(host.as_str()).join(BACKUP))?;
+        }
+        Ok(())
+    }
+
     /// Writes all that a host needs, and returns its folder. The CA's key is not part of it.
     pub(super) fn write_folder(
         &self,
@@ -139,7 +179,7 @@ impl ClusterDirectory<'_> {
         create_private_directory(&folder)?;
         record_earlier_files(&folder)?;
 
-        for name in [FORMER_KEK, RCLONE_CONFIG, BACKUP] {
+        for name in [FORMER_KEK, RCLONE_CONFIG] {
             if folder.join(name).exists() {
                 fs::remove_file(folder.join(name))?;
             }

@@ -53,7 +53,7 @@ fn merge(text: &str, prepared: &Table, earlier: &[Table]) -> Result<String> {
         if name == "peers" || earlier.iter().any(|table| table.get(name) == own) {
             note(&format!("changing {name}"));
             changes.push((name.as_str(), wanted));
-        } else if earlier.iter().all(|table| table.get(name) == wanted) {
+        } else if wanted.is_none() || earlier.iter().all(|table| table.get(name) == wanted) {
             note(&format!("keeping this host's own {name}"));
         } else {
             return Err(advised(
@@ -92,6 +92,7 @@ mod tests {
             host
         );
         assert_eq!(merged(host, "", &[]).unwrap(), host);
+        assert_eq!(merged(host, "", &["limit.users = 3"]).unwrap(), host);
     }
 
     #[test]

@@ -105,6 +105,10 @@ pub struct PrepareArgs {
 
 /// The result of the command.
 #[derive(Serialize)]
+#[expect(
+    clippy::struct_excessive_bools,
+    reason = "each selects a line of the output"
+)]
 struct Prepared {
     directory: PathBuf,
     context: String,
@@ -112,9 +116,11 @@ struct Prepared {
     hosts: Vec<PreparedHost>,
     #[serde(skip)]
     is_current: bool,
-    /// Whether the first host has to create the cluster.
     #[serde(skip)]
-    is_first: bool,
+    is_new: bool,
+    /// Whether the cluster is known to run, or is being restored.
+    #[serde(skip)]
+    exists: bool,
     #[serde(skip)]
     has_new_keys: bool,
 }
@@ -156,7 +162,7 @@ impl PrepareArgs {
         }
         let is_chosen =
             self.add || self.restore.is_some() || self.out.is_some() || is_context_given;
-        if !is_new && !is_chosen && !directory.hosts().iter().any(|host| named.contains(host)) {
+        if !is_new && !is_chosen && all.len() > directory.hosts().len() {
             return Err(unknown_hosts(&cluster.context, &named));
         }
 
@@ -173,6 +179,8 @@ impl PrepareArgs {
             (status, status != KeyStatus::Unknown)
         };
         self.check_status(status, is_new, &directory)?;
+
+        directory.check_remote(&settings, self.rclone_config.as_deref())?;
 
         let mut backup = None;
         if let Some(wanted) = &self.restore {
@@ -200,7 +208,18 @@ impl PrepareArgs {
             directory.write(SETTINGS, &text)?;
         }
 
-        let exists = is_running || backup.is_some();
+        // A restore stays pending until the cluster runs.
+        if is_running || backup.is_some() {
+            directory.cancel_restore()?;
+        }
+        let pending = directory.pending_restore();
+        if let Some(host) = &pending {
+            note(&format!(
+                "{host} will start from the backup of an earlier --restore"
+            ));
+        }
+
+        let exists = is_running || backup.is_some() || pending.is_some();
         let mut hosts = Vec::new();
         for host in &named {
             let others = Vec::from_iter(all.iter().filter(|other| *other != host).cloned());
@@ -231,7 +250,8 @@ impl PrepareArgs {
             gateways: registered.gateways,
             hosts,
             is_current: registered.is_current,
-            is_first: is_new && !exists,
+            is_new,
+            exists,
             has_new_keys: is_new || self.new_kek || self.new_admin_token || backup.is_some(),
         })
     }
@@ -281,7 +301,13 @@ impl PrepareArgs {
             text = settings::with_ipv6(&text)?;
         }
 
-        let settings = SharedSettings::parse(&text, hosts).with_context(place)?;
+        let settings = SharedSettings::parse(&text, hosts);
+        let settings = match (&self.restore, &self.assignments[..]) {
+            (None, []) => settings.with_context(place)?,
+            _ => settings.map_err(|error| {
+                error.context("in the hosts' new settings, which --set changes")
+            })?,
+        };
         Ok((text, settings))
     }
 
@@ -385,7 +411,7 @@ fn unknown_hosts(context: &str, hosts: &[Host]) -> anyhow::Error {
     let with = |option: &str| Suggestion::new(format!("cluster prepare {hosts} {option}"));
     advised(
         format!(
-            "the cluster of context {context} has none of these hosts, so it is unclear whether they should get its keys"
+            "the cluster of context {context} does not have all of these hosts, so it is unclear whether they should get its keys"
         ),
         format!(
             "to add them to it, run {}; for a new cluster, run {}",
@@ -444,6 +470,9 @@ impl Render for Prepared {
         }
 
         page.line("");
+        if !self.is_new && !self.exists {
+            page.line("if no host is installed yet, give the first script --new-cluster");
+        }
         page.line("next, copy the program and each folder to its host, and run the script there:");
         for (index, PreparedHost { host, folder, .. }) in self.hosts.iter().enumerate() {
             let folder = folder.display().to_string();
@@ -452,7 +481,7 @@ impl Render for Prepared {
             } else {
                 format!("{host}:")
             };
-            let flag = if self.is_first && index == 0 {
+            let flag = if self.is_new && !self.exists && index == 0 {
                 " --new-cluster"
             } else {
                 ""

@@ -34,9 +34,7 @@ impl SharedSettings {
             .iter()
             .find(|n| given.get(**n) != defaults.get(**n))
         {
-            return Err(usage(format!(
-                "{name} cannot be given for prepared hosts; remove it from the file"
-            )));
+            return Err(usage(format!("{name} cannot be given for prepared hosts")));
         }
 
         let mut table = toml! {
