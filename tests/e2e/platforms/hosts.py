@@ -43,7 +43,8 @@ class Hosts:
 
     def start_empty(self, host):
         """Starts a new host with this name. Without SYS_ADMIN, systemd would skip the unit's restrictions."""
-        self.shell.run(f"""podman rm --force --ignore --time 0 {host}
+        # podman would take the name of a missing container for the start of another one's id.
+        self.shell.run(f"""podman ps --all --quiet --filter 'name=^{host}$' | xargs -r podman rm --force --time 0
             podman run --detach --name {host} --hostname {host} --network prepared --ip {ADDRESSES[host]} \
                 --mac-address 02:00:00:00:00:{ADDRESSES[host][-2:]} \
                 --volume ./shared:/shared:ro --systemd always --cap-add SYS_ADMIN,AUDIT_WRITE \
