@@ -48,6 +48,7 @@ class GoldenCase(unittest.TestCase):
         replica = self.replica(self.home / "new")
         replica.start()
         replica.wait_until_ready()
+        replica.call("access resume --all")
         return replica
 
     def assert_mints(self, replica, *providers):

@@ -234,6 +234,7 @@ def test_keys_survive_a_new_encryption_key_and_a_restore(product):
     cluster.run("cluster", "restore", "backup", "--kek-file=kek", "--data-dir=replica-0")
     cluster.repair()
     cluster.leader()
+    cluster.run("access", "resume", "--all")
     cluster.run("keys", "rotate", "--wait")
 
     for user in ("ann", "bob"):

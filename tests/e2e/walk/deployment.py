@@ -93,6 +93,9 @@ class Deployment:
         restored.check_returncode()
         (self.directory / "backup").unlink()
         self.start_all()
+        # The last release suspends only people, whom a walk does not add.
+        if self.run("access --help").returncode == 0:
+            self.require("access resume --all")
         return restored.stderr
 
     def run(self, line, index=0, stdin="", variables=None):
