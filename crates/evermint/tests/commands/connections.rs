@@ -146,7 +146,7 @@ async fn each_slip_in_the_options_has_its_own_remedy() {
         (
             url,
             "--tls-ca ca.crt --admin-token-file old-token",
-            "does not accept the token in old-token",
+            "this replica does not accept the token in old-token",
         ),
         (url, &by("stranger"), "give a --client-cert"),
         (url, &by("lapsed"), "renew the certificate in --client-cert"),

@@ -185,7 +185,7 @@ fn a_later_run_adds_or_renews_a_host_and_keeps_all_else() {
     let before = files(&operator.path("prod"));
 
     // The current context leads to the directory.
-    operator.prepare("127.0.0.2 127.0.0.4");
+    operator.prepare("--add 127.0.0.2 127.0.0.4");
 
     let after = files(&operator.path("prod"));
     for (path, content) in &before {

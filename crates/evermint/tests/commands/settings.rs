@@ -216,9 +216,10 @@ fn the_page_of_limits_has_every_limit_with_its_default() {
     let limits = NAMES.iter().filter(|name| name.starts_with("limit_"));
     let expected: Vec<(String, String)> = limits
         .map(|name| {
-            let default = match &defaults[*name] {
-                toml::Value::String(text) => text.clone(),
-                value => value.to_string(),
+            let default = match defaults.get(*name) {
+                Some(toml::Value::String(text)) => text.clone(),
+                Some(value) => value.to_string(),
+                None => "derived".to_owned(),
             };
             ((*name).to_owned(), default)
         })

@@ -50,8 +50,8 @@ const CHANGE_DELAY: Duration = Duration::from_secs(15);
 const CHANGE_GAP: Duration = Duration::from_secs(60);
 
 /// After a backup, one for a change waits this many times as long as that took. So constant changes
-/// of a large state cost a small share of one core.
-const CHANGE_GAP_FACTOR: u32 = 30;
+/// of a large state cost a fortieth of one core at most.
+const CHANGE_GAP_FACTOR: u32 = 40;
 
 /// What the backups of this replica record besides the state.
 pub(crate) fn source(settings: &Settings, node: &Node) -> Result<BackupSource> {

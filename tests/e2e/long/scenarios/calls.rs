@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use axum::response::IntoResponse as _;
-use evermint_harness::{Cli, Cluster, Options, Process, eventually, evermint, release};
+use evermint_harness::{Cli, Cluster, Options, Process, eventually, evermint};
 use evermint_mocks::{Api, Recorder};
 use evermint_ports::free_address;
 use http::StatusCode;

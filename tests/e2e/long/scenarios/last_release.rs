@@ -9,7 +9,6 @@ use evermint_harness::{
     Admin, Cli, Cluster, Idp, Mints, Options, ReadMode, Refreshing, Sandboxes, eventually,
     evermint, release, run_with_input, say,
 };
-use evermint_proto::v1::clients_client::ClientsClient;
 use futures::future::join_all;
 
 pub(crate) const LAST_RELEASE: &str = "0.1.11";

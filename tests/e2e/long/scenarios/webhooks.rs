@@ -86,7 +86,7 @@ async fn an_event_survives_the_leader_that_was_sending_it() {
     let rotation = UpdateWebhookRequest {
         name: "app".to_owned(),
         rotate_secret: true,
-        grace_ms: 600_000,
+        grace_ms: Some(600_000),
         ..Default::default()
     };
     let update = async |to| {
