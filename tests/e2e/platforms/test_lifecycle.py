@@ -238,7 +238,7 @@ def test_a_failed_upload_fails_a_check_and_is_repeated(team, uninterrupted):
 def test_the_saved_directory_and_the_bucket_bring_everything_back(team):
     shell = team.shell
     shell.run("evermint provider rotate crm --wait; evermint provider create last --type generic --credential KEY=value")
-    newest = f"evermint cluster restore --dry-run --kek-file saved/kek --backup-remote backups:bucket/evermint"
+    newest = "evermint cluster restore --dry-run --kek-file saved/kek --backup-remote backups:bucket/evermint"
     wait_for("the upload", lambda: "2 credentials" in shell.call(f"{newest} --backup-rclone-config rclone.conf").stdout)
 
     assert "would create a second cluster" in team.paste("! evermint cluster prepare --restore")

@@ -222,7 +222,7 @@ mod tests {
              position     210\n\
              log          applied 42 of 42, snapshot at 0\n\
              objects      providers 0, credentials 0 (0 minting), routes 0, sandboxes 0\n\
-             versions     0.1.6 on 1, 2; level 6 on 3\n\
+             versions     0.1.6 on 1, 2; unknown on 3\n\
              last backup  60 min ago\n\
              replica 2 cannot make its scheduled backups: No space left on device\n\
              shards without an owner: 1; their credentials are not minted\n\
