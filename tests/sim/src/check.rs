@@ -363,7 +363,7 @@ impl World {
             {
                 self.coverage
                     .note("retries that the issuer handled after its grace period");
-            } else if self.time_lost_since(token) > 500 {
+            } else if self.time_lost_since(token, ticket) > 500 {
                 self.coverage
                     .note("grace periods misjudged by wall clocks that were set back");
             } else {
@@ -375,14 +375,19 @@ impl World {
 
     /// Returns how much time the cluster clock lost since a token was spent, in milliseconds. After
     /// a restart, the clock continues at its last value until it sees a correct wall clock.
-    fn time_lost_since(&self, spent: RefreshToken) -> u64 {
+    ///
+    /// A later step of the wall clock can hide the loss, so the time of the `retry`'s ticket counts too.
+    fn time_lost_since(&self, spent: RefreshToken, retry: evermint_core::id::TicketId) -> u64 {
         let rotation = self.issuer.rotations.get(&successor(spent));
         let Some(granted) = rotation.and_then(|r| self.granted.get(&r.ticket)) else {
             return 0;
         };
-        let clock = self.consensus.state().meta.clock;
-        let counted = u64::try_from(clock.since(granted.stamp).as_millis()).unwrap_or(u64::MAX);
-        (self.now - granted.at).saturating_sub(counted)
+        let retried = &self.granted[&retry];
+        let lost_by = |at: u64, clock: UnixMs| {
+            let counted = u64::try_from(clock.since(granted.stamp).as_millis()).unwrap_or(u64::MAX);
+            at.saturating_sub(granted.at).saturating_sub(counted)
+        };
+        lost_by(self.now, self.consensus.state().meta.clock).max(lost_by(retried.at, retried.stamp))
     }
 
     /// Whether the successor of a token is lost in a way that no protocol can prevent.

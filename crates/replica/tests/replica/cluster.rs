@@ -655,6 +655,7 @@ async fn proposals_that_are_forwarded_together_get_their_own_outcomes() {
                     name: String::new(),
                     from: String::new(),
                     replica: ReplicaId(99),
+                    login: Default::default(),
                 };
                 let refused = follower.propose_for(Some(by), create(2 + n)).await;
                 assert!(

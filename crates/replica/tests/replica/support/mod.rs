@@ -128,6 +128,7 @@ pub fn bootstrap() -> BootstrapConfig {
         },
         data_key: DataKeyId(1),
         wrapped: keyring().first_data_key().unwrap(),
+        is_vetoed: false,
     }
 }
 

@@ -63,6 +63,7 @@ pub(super) fn origin() -> Origin {
         from: "192.0.2.1".to_owned(),
         replica: ReplicaId(1),
         name: String::new(),
+        login: Default::default(),
     }
 }
 
