@@ -36,21 +36,16 @@ async fn lost(old: Vec<(Home, Node)>) -> (Vec<Home>, Home) {
 }
 
 /// Starts the other two replicas of the old cluster. The new replica is at an address that they
-/// know, and refuses them.
+/// know, so they stop.
 async fn refuses(node: &Node, old: &[Home]) {
     write(node, 1_001).await;
     let before = node.status().await;
-    let first = old[1].restart().await;
-    // Long enough for several elections.
-    tokio::time::sleep(timing().election_timeout_max * 3).await;
-    assert_ne!(first.status().await.role, RaftRole::Leader, "it got a vote");
+    for home in &old[1..] {
+        let started = Node::start(home.config()).await;
+        assert!(matches!(started, Err(Error::Superseded { .. })));
+    }
 
-    // Together, they are a majority of the old cluster. Its leader cannot write to the new replica.
-    let second = old[2].restart().await;
-    write(&first, 2_000).await;
-    all_equal([&first, &second]).await;
     write(node, 1_002).await;
-    assert!(!has(node, 2_000) && !has(&first, 1_001));
     let after = node.status().await;
     assert_eq!((after.role, after.term), (RaftRole::Leader, before.term));
     assert_eq!(
