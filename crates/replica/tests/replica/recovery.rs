@@ -39,7 +39,11 @@ async fn lost(old: Vec<(Home, Node)>) -> (Vec<Home>, Home) {
 /// know, so they stop.
 async fn refuses(node: &Node, old: &[Home]) {
     write(node, 1_001).await;
-    let before = node.status().await;
+    // A new leader commits before its first confirmation, which the status waits for.
+    let before = until("the replica reports that it leads", || async {
+        Some(node.status().await).filter(|status| status.role == RaftRole::Leader)
+    })
+    .await;
     for home in &old[1..] {
         let started = Node::start(home.config()).await;
         assert!(matches!(started, Err(Error::Superseded { .. })));
