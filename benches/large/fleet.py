@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import random
 import re
 import signal
 import subprocess
@@ -15,7 +16,7 @@ from typing import TypeVar
 
 from . import identity
 from .cluster import Cluster, Replica, wait_for
-from .http import connect, exchange, request
+from .http import Connection, connect, exchange, request
 
 T = TypeVar("T")
 
@@ -25,12 +26,10 @@ DAY_SECONDS = 86_400
 PARALLEL_REQUESTS = 16
 # How long an agent has the next token before the previous one ends. The kubelet leaves it twelve minutes.
 OVERLAP_SECONDS = 10
-# An agent notices a frozen replica within five seconds.
-DETECTION_SECONDS = 10
-# The longest wait for a deletion to take effect, and for watches to return.
+# The longest wait for a deletion to take effect, and for the streams to be complete.
 PATIENCE_SECONDS = 90
 # How long a replica is short of CPU time before something changes.
-STARVED_SECONDS = 20
+STARVED_SECONDS = 5
 # The number of sandboxes that are asked whether a change has arrived.
 SAMPLE = 200
 
@@ -70,8 +69,7 @@ class Fleet:
         self.issuer.replace_token(time.time() + DAY_SECONDS)
         for command in (
             "agent init",
-            "provider create keyed --type openai --credential OPENAI_API_KEY=made-up",
-            "inference set --provider keyed --model any --no-check",
+            *self.provider_commands(),
             f"client create agents --agent --issuer {identity.URL} --audience {identity.AUDIENCE} --claim sub={identity.SUBJECT}",
         ):
             await self.cluster.run(*command.split())
@@ -85,6 +83,15 @@ class Fleet:
         cpu_seconds += self.cluster.cpu_seconds()
         return figures | {"CPU ms of the replicas per call": cpu_seconds * 1000 / running}
 
+    def provider_commands(self) -> list[str]:
+        return [
+            "provider create keyed --type openai --credential OPENAI_API_KEY=made-up",
+            "inference set --provider keyed --model any --no-check",
+        ]
+
+    async def create(self, connection: Connection, number: int) -> None:
+        await exchange(connection, "/v1/sandboxes", {"name": f"task-{number}", "providers": ["keyed"], "ttl_ms": DAY_SECONDS * 1000})
+
     async def register(self, count: int, *, will_run: bool) -> range:
         """Creates sandboxes, and returns their numbers."""
         numbers = range(self.registered, self.registered + count)
@@ -95,8 +102,7 @@ class Fleet:
             connection = await connect(replica.api)
             with closing(connection[1]):
                 for number in remaining:
-                    sandbox = {"name": f"task-{number}", "providers": ["keyed"], "ttl_ms": DAY_SECONDS * 1000}
-                    await exchange(connection, "/v1/sandboxes", sandbox)
+                    await self.create(connection, number)
                     if will_run:
                         response = await exchange(connection, f"/v1/sandboxes/task-{number}/secret", {"workspace": "default"})
                         self.secrets[number] = json.loads(response)["secret"]
@@ -154,7 +160,6 @@ class Fleet:
         number = max(self.secrets)
         await self.cluster.run("sandbox", "delete", f"task-{number}")
 
-        # The refusal itself can be slow, because the agent checks the secret with each replica.
         deleted_at = last_call_at = time.monotonic()
         while last_call_at < deleted_at + PATIENCE_SECONDS and await self.call(number):
             last_call_at = time.monotonic()
@@ -163,9 +168,9 @@ class Fleet:
         return last_call_at - deleted_at
 
     async def expire_login(self, *, hides_next_token: bool = False) -> dict[str, float]:
-        """Lets the token end with which the agents have opened their watches.
+        """Lets the token end with which the agents have opened their streams.
 
-        With `hides_next_token`, they cannot open a watch in the moment of the expiry, as if the replicas were overloaded.
+        With `hides_next_token`, they cannot open a stream in the moment of the expiry, as if the replicas were overloaded.
         """
         end = time.time() + 2 * self.first_calls_seconds + 2 * OVERLAP_SECONDS
         self.issuer.replace_token(end)
@@ -182,45 +187,55 @@ class Fleet:
         self.issuer.replace_token(time.time() + DAY_SECONDS)
         return figures | await self.call_each(self.secrets)
 
+    async def busiest_follower(self) -> Replica:
+        leader = await self.cluster.healthy_leader()
+        counts = {replica: await subscribed(replica) for replica in self.cluster.replicas if replica is not leader}
+        return max(counts, key=counts.__getitem__)
+
     async def freeze_replica(self, new_sandboxes: int) -> dict[str, float]:
         """Freezes a follower, as if its machine were lost. New sandboxes start meanwhile, and then it comes back."""
-        frozen = await self.cluster.healthy_follower()
+        frozen = await self.busiest_follower()
         assert frozen.process
         new = await self.register(new_sandboxes, will_run=True)
 
         frozen.is_serving = False
         frozen.process.send_signal(signal.SIGSTOP)
-        await asyncio.sleep(DETECTION_SECONDS)
+        began = time.monotonic()
         figures = await self.call_each(new)
-        figures["seconds for which a deleted sandbox can call"] = await self.seconds_to_cut_off()
+        figures["seconds for which a deleted sandbox can call"] = await self.longest_cut_off()
+        await seconds_until(self.is_subscribed_twice)
+        figures["seconds until both streams are complete"] = time.monotonic() - began
 
-        # The watches that it had before it froze still count for a moment.
         frozen.process.send_signal(signal.SIGCONT)
         frozen.is_serving = True
-        await asyncio.sleep(DETECTION_SECONDS)
-        figures["seconds until it has a fifth of the watches"] = DETECTION_SECONDS + await seconds_until(partial(self.has_its_share, frozen))
         return figures
 
     async def starve_replica(self) -> dict[str, float]:
         """Lets a follower run for a twentieth of the time, and then changes the model of all sandboxes."""
-        starved = await self.cluster.healthy_follower()
+        starved = await self.busiest_follower()
         starved.is_serving = False
         throttling = asyncio.ensure_future(throttle(starved))
         try:
             await asyncio.sleep(STARVED_SECONDS)
-            figures = {"watches that it has kept": await watches(starved)}
-            figures["seconds until the sandboxes have a new model"] = await self.seconds_to_change_model()
-            figures |= await self.call_each(self.secrets)
+            figures = {"seconds until the sandboxes have a new model": await self.seconds_to_change_model()}
+            figures["seconds for which a deleted sandbox can call"] = await self.longest_cut_off()
+            figures |= await self.call_each(self.sample())
         finally:
             throttling.cancel()
 
         starved.is_serving = True
-        figures["seconds until it has a fifth of the watches"] = await seconds_until(partial(self.has_its_share, starved))
         return figures
+
+    async def longest_cut_off(self) -> float:
+        """Deletes a sandbox at each agent."""
+        return max([await self.seconds_to_cut_off() for _ in range(AGENTS)])
+
+    def sample(self) -> list[int]:
+        return random.sample(list(self.secrets), min(SAMPLE, len(self.secrets)))
 
     async def seconds_to_change_model(self) -> float:
         model = f"model-{time.time_ns()}"
-        behind = set(sorted(self.secrets)[:: max(1, len(self.secrets) // SAMPLE)])
+        behind = set(self.sample())
 
         async def ask(number: int) -> None:
             if model.encode() in await self.models(number):
@@ -233,8 +248,8 @@ class Fleet:
         await self.cluster.run("inference", "set", "--provider", "keyed", "--model", model, "--no-check")
         return await seconds_until(have_it)
 
-    async def has_its_share(self, replica: Replica) -> bool:
-        return await watches(replica) > len(self.secrets) / 5
+    async def is_subscribed_twice(self) -> bool:
+        return sum([await subscribed(replica) for replica in self.cluster.serving()]) >= 2 * len(self.secrets)
 
     def close(self) -> None:
         for agent in self.agents:
@@ -254,7 +269,7 @@ async def throttle(replica: Replica) -> None:
         await asyncio.sleep(0.005)
 
 
-async def watches(replica: Replica) -> float:
-    found = re.search(rb"(?m)^evermint_watch_streams (\S+)", await request(replica.admin, "/metrics"))
-    assert found
-    return float(found[1])
+async def subscribed(replica: Replica) -> float:
+    """The sandboxes that it serves to shared agents. Release 0.1.11 has a watch for each."""
+    metrics = await request(replica.admin, "/metrics")
+    return max(map(float, re.findall(rb"(?m)^evermint_(?:subscribed_sandboxes|watch_streams) (\S+)", metrics)))

@@ -28,14 +28,14 @@ def status_of(head: bytes) -> int:
     return int(head.split(maxsplit=2)[1])
 
 
-async def exchange(connection: Connection, path: str, body: object = None, bearer: str = "") -> bytes:
+async def exchange(connection: Connection, path: str, body: object = None, bearer: str = "", method: str = "") -> bytes:
     """Sends one request. Raises `OSError` unless it succeeds."""
     reader, writer = connection
     text, port = json.dumps(body) if body else "", writer.get_extra_info("peername", ("", 0))[1]
     headers = f"host: 127.0.0.1:{port}\r\ncontent-type: application/json\r\ncontent-length: {len(text)}"
     if bearer:
         headers += f"\r\nauthorization: Bearer {bearer}"
-    writer.write(f"{'POST' if body else 'GET'} {path} HTTP/1.1\r\n{headers}\r\n\r\n{text}".encode())
+    writer.write(f"{method or ('POST' if body else 'GET')} {path} HTTP/1.1\r\n{headers}\r\n\r\n{text}".encode())
     try:
         head, response = await read_message(reader)
     except asyncio.IncompleteReadError as error:

@@ -6,8 +6,8 @@ use evermint_proto::v1::bundles_client::BundlesClient;
 use evermint_proto::v1::providers_client::ProvidersClient;
 use evermint_proto::v1::sandboxes_client::SandboxesClient;
 use evermint_proto::v1::{
-    CreateProviderRequest, CreateSandboxRequest, GetBundleRequest, StaticCredential,
-    UpdateProviderRequest,
+    CreateProviderRequest, CreateSandboxRequest, GetBundleRequest, IssueSandboxSecretRequest,
+    StaticCredential, UpdateProviderRequest,
 };
 use prost::Message as _;
 use tonic::transport::Channel;
@@ -47,6 +47,7 @@ impl Sandbox {
             let create = CreateSandboxRequest {
                 name: name(n),
                 providers: vec![PROVIDER.to_owned()],
+                user: format!("user-{n}"),
                 ..CreateSandboxRequest::default()
             };
             sandboxes.create_sandbox(create).await?;
@@ -59,6 +60,20 @@ impl Sandbox {
             channel,
             bundle: bundle.encode_to_vec().into(),
         })
+    }
+
+    /// The secret of the nth sandbox.
+    pub(crate) async fn secret(&self, n: usize) -> anyhow::Result<String> {
+        let issue = IssueSandboxSecretRequest {
+            sandbox: name(n),
+            ..IssueSandboxSecretRequest::default()
+        };
+        let mut client = SandboxesClient::new(self.channel.clone());
+        Ok(client
+            .issue_sandbox_secret(issue)
+            .await?
+            .into_inner()
+            .secret)
     }
 
     /// Sets the credential anew, and gives the generation of the bundle that has it.

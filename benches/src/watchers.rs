@@ -1,9 +1,10 @@
 //! Time from an acknowledged commit to the last of many watchers, compared with a bare tonic
-//! fan-out of the same size from one server, and with etcd's watch.
+//! fan-out of the same size from one server, and with etcd's watch. Then the same for shared agents.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use evermint_client::{AgentLogin, Client, SharedClients};
 use evermint_proto::v1::WatchBundleRequest;
 use evermint_proto::v1::bundles_client::BundlesClient;
 use futures::stream::{BoxStream, StreamExt as _};
@@ -19,6 +20,8 @@ use crate::sandbox::{Sandbox, name};
 
 /// Number of connections, which the watchers share.
 const CONNECTIONS: usize = 90;
+/// Number of shared agents.
+const AGENTS: usize = 2;
 /// Number of measured changes.
 const CHANGES: u64 = 20;
 /// Maximum time until the last watcher has a change.
@@ -82,14 +85,67 @@ pub(crate) async fn run(
 
     // Either system can notify watchers before it acknowledges the write.
     let ours = row("start of the write to the last watcher", &mut whole);
+    let mut through_agents = of_agents(cluster, sandbox, sandboxes).await?;
     match Cluster::etcd().await? {
         Some(etcd) => {
             let theirs = row("the same with etcd", &mut of_etcd(&etcd, watchers).await?);
+            say(format_args!("ratio {:.2}", ours.div_duration_f64(theirs)));
+
+            let ours = row(
+                "start of the write to two shared agents",
+                &mut through_agents,
+            );
+            let theirs = row(
+                "etcd with a watch for each",
+                &mut of_etcd(&etcd, AGENTS).await?,
+            );
             say(format_args!("ratio {:.2}", ours.div_duration_f64(theirs)));
         }
         None => say("etcd is not installed: apt-get install etcd-server"),
     }
     Ok(())
+}
+
+/// The times from the start of a write until a sandbox of each agent reads it. An agent applies a
+/// change for all its sandboxes at once, which is checked afterwards.
+async fn of_agents(
+    cluster: &Cluster,
+    sandbox: &Sandbox,
+    count: usize,
+) -> anyhow::Result<Vec<Duration>> {
+    let settings = Client::builder().endpoints(cluster.urls());
+    let start = |_| SharedClients::new(settings.clone(), AgentLogin::default());
+    let agents = (0..AGENTS).map(start).collect::<Result<Vec<_>, _>>()?;
+    let mut clients = Vec::new();
+    for n in 0..count.max(AGENTS) {
+        let client = agents[n % AGENTS].follow(sandbox.secret(n % count).await?.into())?;
+        client.wait_ready().await?;
+        clients.push(client);
+    }
+
+    let mut times = Vec::new();
+    for _ in 0..CHANGES {
+        let began = Instant::now();
+        let generation = sandbox.change().await?;
+        let has_it = |client: &Client| {
+            client
+                .snapshot()
+                .generation()
+                .is_some_and(|g| g.0 >= generation)
+        };
+        for client in &clients[..AGENTS] {
+            let mut changes = client.subscribe();
+            while !has_it(client) {
+                tokio::time::timeout(TIMEOUT, changes.changed()).await??;
+            }
+        }
+        times.push(began.elapsed());
+        anyhow::ensure!(
+            clients.iter().rev().take(10).all(has_it),
+            "a sandbox lacks the change"
+        );
+    }
+    Ok(times)
 }
 
 /// The times from the start of a write to the last of the `watchers` of its key.

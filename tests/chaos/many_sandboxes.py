@@ -1,9 +1,9 @@
-"""Checks shared agents through the expiry of their login, the loss and the return of a replica, and its lack of CPU time.
+"""Checks shared agents through the expiry of their login, the loss of a replica, and its lack of CPU time.
 
     PYTHONPATH=benches unshare --net python3 tests/chaos/many_sandboxes.py PROGRAM
 
 The cluster and the agents are those of `benches/large`. The waves are too small to overload a replica, so the agents lose their token
-file in the moment of the expiry, which keeps them from opening a watch just as well.
+file in the moment of the expiry, which keeps them from opening a stream just as well.
 """
 
 import asyncio
@@ -18,7 +18,6 @@ from large.fleet import PATIENCE_SECONDS, Fleet
 
 SANDBOXES = 200
 NEW_SANDBOXES = 40
-# A replica reports an overload only with 256 watches or more.
 MORE_SANDBOXES = 1000
 # G21
 REVOCATION_SECONDS = 2
@@ -42,10 +41,10 @@ async def promises(cluster, fleet):
         "no call fails": not any(figures["failed calls"] for figures in (first, frozen, expired, more, starved)),
         "new sandboxes do not wait for a lost replica": frozen["longest call, seconds"] < FIRST_CALL_SECONDS,
         "a deletion takes effect without that replica": frozen[CUT_OFF] < REVOCATION_SECONDS,
-        "watches spread again": frozen["seconds until it has a fifth of the watches"] < PATIENCE_SECONDS,
+        "the agents replace its streams": frozen["seconds until both streams are complete"] < PATIENCE_SECONDS,
         "a deletion takes effect while the login expires": expired[CUT_OFF] < REVOCATION_SECONDS,
-        "watches leave a replica that is short of CPU time": starved["watches that it has kept"] == 0,
-        "they return when it has enough": starved["seconds until it has a fifth of the watches"] < PATIENCE_SECONDS,
+        "a replica that is short of CPU time delays no deletion": starved[CUT_OFF] < REVOCATION_SECONDS,
+        "it delays no change": starved["seconds until the sandboxes have a new model"] < REVOCATION_SECONDS,
     }
 
 

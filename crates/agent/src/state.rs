@@ -58,7 +58,7 @@ pub(crate) struct AgentState {
     pub(crate) client: Client,
     /// The connection pools to APIs. Each sandbox has its own, so that its streams take no room
     /// from another.
-    pub(crate) upstream: UpstreamClient,
+    upstream: OnceLock<Box<UpstreamClient>>,
     /// The tokens that APIs have refused and that were reported to the cluster.
     pub(crate) rejected_tokens: RejectedTokens,
     /// The recent checks of whether a successful read needed its key.
@@ -131,7 +131,7 @@ impl Common {
         let state = AgentState {
             common: Arc::clone(self),
             client,
-            upstream: self.connectors.client(),
+            upstream: OnceLock::new(),
             rejected_tokens: RejectedTokens::new(
                 self.limits.rotation,
                 self.metrics.reported.clone(),
@@ -149,6 +149,14 @@ impl Common {
             recorder,
         };
         (Arc::new(state), recording)
+    }
+}
+
+impl AgentState {
+    /// The connection pools, which are created at the first call to an API.
+    pub(crate) fn upstream(&self) -> &UpstreamClient {
+        self.upstream
+            .get_or_init(|| Box::new(self.connectors.client()))
     }
 }
 

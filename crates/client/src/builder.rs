@@ -5,7 +5,6 @@
 
 use std::collections::HashMap;
 use std::fmt;
-use std::hash::{BuildHasher, RandomState};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,14 +24,13 @@ use tonic::transport::Certificate;
 use crate::bundle::cache::NewestBundle;
 use crate::bundle::content::Enforcement;
 use crate::bundle::snapshot::Snapshot;
-use crate::client::Client;
+use crate::client::{Client, Source};
 use crate::error::Error;
 use crate::follow::connections::{Connections, check_ca};
 use crate::follow::driver::Driver;
-use crate::follow::endpoints::{Backoff, Endpoints};
+use crate::follow::endpoints::Endpoints;
 use crate::follow::jitter::Jitter;
 use crate::follow::lookup::{Addresses, PeriodicLookup};
-use crate::follow::pool::Pool;
 use crate::follow::resolve::{Resolve, SystemResolver};
 use crate::follow::scheduler::Scheduler;
 use crate::follow::url::Url;
@@ -40,6 +38,7 @@ use crate::login::changes::watch_login;
 use crate::login::sandbox_token::{InitialToken, Renewals, TokenRenewer};
 use crate::login::token_file::TokenFile;
 use crate::login::token_source::TokenSource;
+use crate::metrics::Metrics;
 use crate::state::{ClientState, ReaderNotifications};
 use crate::timing::Timing;
 
@@ -59,17 +58,13 @@ pub struct Builder {
     tls_files: ClientFiles,
     plaintext: bool,
     /// Which restrictions the program has promised to enforce.
-    enforcement: Enforcement,
+    pub(crate) enforcement: Enforcement,
     max_staleness: Duration,
     timing: Timing,
-    clock: Arc<dyn Clock>,
-    pub(crate) resolver: Arc<dyn Resolve>,
+    pub(crate) clock: Arc<dyn Clock>,
+    resolver: Arc<dyn Resolve>,
     /// Supplies a new sandbox token after the current one has expired.
     issuer: Option<Arc<dyn TokenSource>>,
-    /// Set if the clients of many sandboxes share their connections.
-    pool: Option<Arc<Pool>>,
-    /// Set if they share a login too.
-    pub(crate) login_changes: Option<watch::Receiver<()>>,
     replica_addresses: Option<mpsc::Sender<Vec<String>>>,
 }
 
@@ -98,8 +93,6 @@ impl Default for Builder {
             clock: Arc::new(SystemClock),
             resolver: Arc::new(SystemResolver),
             issuer: None,
-            pool: None,
-            login_changes: None,
             replica_addresses: None,
         }
     }
@@ -164,18 +157,6 @@ impl Builder {
     pub fn sandbox_token_issuer(mut self, issuer: impl TokenSource) -> Self {
         self.issuer = Some(Arc::new(issuer));
         self
-    }
-
-    /// Prepares settings from which the clients of many sandboxes are built. They share their
-    /// connections and DNS lookups. No sandbox is named, because each client's secret identifies
-    /// it.
-    pub(crate) fn pooled(mut self) -> Result<Self, Error> {
-        let pool = Arc::new(Pool::default());
-        self.pool = Some(Arc::clone(&pool));
-        self.resolver = pool;
-        self.sandbox.clear();
-        self.check()?;
-        Ok(self)
     }
 
     /// The client certificate that connections present, for a sandbox token that is bound to it.
@@ -282,23 +263,21 @@ impl Builder {
     /// runtime.
     pub fn build(self) -> Result<Client, Error> {
         let runtime = Handle::try_current().map_err(|e| Error::setting("runtime", e))?;
-        let urls = self.check()?;
-        let empty = Snapshot::new(
-            None,
-            Arc::default(),
-            Arc::clone(&self.clock),
-            self.max_staleness,
-        );
-        let state = Arc::new(ClientState::new(empty));
-        let preferred = self
-            .preferred
-            .and_then(|url| self.endpoints.iter().position(|other| *other == url));
-        let mut tasks = JoinSet::new();
-        let mut seeds = Jitter::seeded(RandomState::new().hash_one(0));
-        let mut jitter = || Jitter::seeded(seeds.next_u64());
+        let mut connections = self.connections()?;
+        Name::new(self.sandbox.as_str()).map_err(|e| Error::setting("sandbox", e))?;
+        let state = Arc::new(ClientState::new(self.empty_snapshot()));
 
-        // Start the tasks: one that renews the sandbox token, one for each host name that has to be
-        // resolved, and the driver, which fetches the bundle.
+        // Start the tasks: one for each host name that has to be resolved, one that renews the sandbox
+        // token, and the driver, which fetches the bundle.
+        let mut tasks = JoinSet::new();
+        let (addresses, addresses_wanted) =
+            self.look_up(&connections.urls, &state.counters, &mut tasks);
+        let endpoints = Endpoints::new(
+            self.timing.backoff(),
+            self.preferred_url(),
+            Jitter::random(),
+        );
+
         let (mut source, mut replaceable) = (self.source, None);
         let origin = self
             .sandbox_token
@@ -306,74 +285,26 @@ impl Builder {
         if let (None, Some(origin)) = (&source, origin) {
             let (state, clock) = (Arc::downgrade(&state), Arc::clone(&self.clock));
             let (sandbox_token, renewer) =
-                TokenRenewer::new(origin, state, self.timing.attempt, clock, jitter());
-            tasks.spawn_on(renewer.run(self.issuer.clone()), &runtime);
+                TokenRenewer::new(origin, state, self.timing.attempt, clock, Jitter::random());
+            tasks.spawn(renewer.run(self.issuer.clone()));
             replaceable = self.issuer.map(|_| Arc::clone(&sandbox_token));
             source = Some(sandbox_token);
         }
-        let (progress_in, progress) = watch::channel(ReaderNotifications::default());
-        let known: Addresses = urls
-            .iter()
-            .map(|url| url.address().into_iter().collect())
-            .collect();
-        let (addresses_in, addresses) = watch::channel(known);
-        let addresses_wanted = Arc::new(Notify::new());
+        connections.source.clone_from(&source);
 
-        for (at, url) in urls.iter().enumerate() {
-            if let Some((host, port)) = url.name() {
-                let follow = PeriodicLookup {
-                    url: at,
-                    host: host.to_owned(),
-                    port,
-                    every: self.timing.resolve,
-                    resolver: Arc::clone(&self.resolver),
-                    wanted: Arc::clone(&addresses_wanted),
-                    addresses: addresses_in.clone(),
-                    state: Arc::clone(&state),
-                    jitter: jitter(),
-                };
-                tasks.spawn_on(follow.run(), &runtime);
-            }
-        }
-        let backoff = Backoff {
-            base: self.timing.backoff_base,
-            cap: self.timing.backoff_cap,
-        };
-        // Only these attempts tell a shared agent that a replica is back, and its sandboxes may all
-        // be short-lived.
-        let first_failback = match self.pool {
-            Some(_) => self.timing.failback.min(self.timing.attempt),
-            None => self.timing.failback,
-        };
+        let (progress_in, progress) = watch::channel(ReaderNotifications::default());
         let driver = Driver {
             sandbox: self.sandbox,
             workspace: self.workspace,
             enforcement: self.enforcement,
             replaceable,
-            max_staleness: self.max_staleness,
-            clock: Arc::clone(&self.clock),
+            clock: self.clock,
             cache: NewestBundle::default(),
-            placeholders: Arc::default(),
-            endpoints: Endpoints::new(backoff, preferred, jitter()),
-            next_failback: Instant::now() + first_failback,
-            scheduler: Scheduler::new(self.timing.clone(), jitter()),
-            login_changes: self
-                .login_changes
-                .unwrap_or_else(|| watch_login(&runtime, source.clone())),
-            connections: Connections {
-                urls,
-                ca: self.ca,
-                certificate: self.certificate,
-                tls_files: self.tls_files,
-                source,
-                clock: self.clock,
-                timing: self.timing,
-                channels: HashMap::new(),
-                group: self.pool.as_ref().map(|pool| pool.join()),
-                pool: self.pool,
-                shared: HashMap::new(),
-                replica_addresses: self.replica_addresses,
-            },
+            endpoints,
+            next_failback: Instant::now() + self.timing.failback,
+            scheduler: Scheduler::new(self.timing, Jitter::random()),
+            login_changes: watch_login(&runtime, source),
+            connections,
             addresses,
             addresses_wanted,
             state: Arc::clone(&state),
@@ -383,15 +314,59 @@ impl Builder {
             reported: false,
             refused_login: None,
             lacks_leader: false,
-            is_overloaded: false,
             has_access_ended: false,
         };
-        tasks.spawn_on(driver.run(), &runtime);
-        Ok(Client::new(state, progress, tasks))
+        tasks.spawn(driver.run());
+        Ok(Client::new(Source::Own(state), progress, tasks))
     }
 
-    /// Connections with these settings that belong to no sandbox.
-    pub(crate) fn own_connections(&self) -> Result<Connections, Error> {
+    pub(crate) fn empty_snapshot(&self) -> Snapshot {
+        Snapshot::new(
+            None,
+            Arc::default(),
+            Arc::clone(&self.clock),
+            self.max_staleness,
+        )
+    }
+
+    /// The index of the preferred endpoint.
+    pub(crate) fn preferred_url(&self) -> Option<usize> {
+        let preferred = self.preferred.as_ref()?;
+        self.endpoints.iter().position(|url| url == preferred)
+    }
+
+    /// Starts to resolve the host names. Returns the addresses, and the signal for an early lookup.
+    pub(crate) fn look_up(
+        &self,
+        urls: &[Url],
+        counters: &Metrics,
+        tasks: &mut JoinSet<()>,
+    ) -> (watch::Receiver<Addresses>, Arc<Notify>) {
+        let known = urls.iter().map(|url| Vec::from_iter(url.address()));
+        let (addresses_in, addresses) = watch::channel(known.collect());
+        let wanted = Arc::new(Notify::new());
+
+        for (at, url) in urls.iter().enumerate() {
+            if let Some((host, port)) = url.name() {
+                let lookup = PeriodicLookup {
+                    url: at,
+                    host: host.to_owned(),
+                    port,
+                    every: self.timing.resolve,
+                    resolver: Arc::clone(&self.resolver),
+                    wanted: Arc::clone(&wanted),
+                    addresses: addresses_in.clone(),
+                    counters: counters.clone(),
+                    jitter: Jitter::random(),
+                };
+                tasks.spawn(lookup.run());
+            }
+        }
+        (addresses, wanted)
+    }
+
+    /// Connections with these settings, and without a login.
+    pub(crate) fn connections(&self) -> Result<Connections, Error> {
         Ok(Connections {
             urls: self.check()?,
             ca: self.ca.clone(),
@@ -401,10 +376,7 @@ impl Builder {
             clock: Arc::clone(&self.clock),
             timing: self.timing.clone(),
             channels: HashMap::new(),
-            group: None,
-            pool: None,
-            shared: HashMap::new(),
-            replica_addresses: None,
+            replica_addresses: self.replica_addresses.clone(),
         })
     }
 
@@ -421,9 +393,6 @@ impl Builder {
             && !self.endpoints.contains(url)
         {
             return Err(Error::setting("prefer", "must be one of the endpoints"));
-        }
-        if self.pool.is_none() {
-            Name::new(self.sandbox.as_str()).map_err(|e| Error::setting("sandbox", e))?;
         }
         if !self.workspace.is_empty() {
             Workspace::new(self.workspace.as_str()).map_err(|e| Error::setting("workspace", e))?;

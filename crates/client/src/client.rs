@@ -16,6 +16,7 @@ use crate::bundle::snapshot::Snapshot;
 use crate::error::Error;
 use crate::follow::report::{ActiveEndpoint, Report};
 use crate::metrics::{self, Metrics};
+use crate::shared::subscription::Subscription;
 use crate::state::{ClientState, ReaderNotifications};
 
 /// Follows the bundle of one sandbox in the background until the last clone is dropped.
@@ -23,11 +24,28 @@ use crate::state::{ClientState, ReaderNotifications};
 pub struct Client(Arc<ClientInner>);
 
 struct ClientInner {
-    state: Arc<ClientState>,
+    source: Source,
     /// Announces changes of the bundle, and refusals by the cluster.
     progress: watch::Receiver<ReaderNotifications>,
     /// Dropping the set stops the tasks.
     _tasks: JoinSet<()>,
+}
+
+/// What keeps the bundle of a client.
+#[derive(Clone, Debug)]
+pub(crate) enum Source {
+    Own(Arc<ClientState>),
+    /// The streams of a shared agent.
+    Shared(Arc<Subscription>),
+}
+
+impl Source {
+    fn snapshot(&self) -> Arc<Snapshot> {
+        match self {
+            Self::Own(state) => state.snapshot(),
+            Self::Shared(subscription) => subscription.snapshot(),
+        }
+    }
 }
 
 impl Client {
@@ -37,12 +55,12 @@ impl Client {
     }
 
     pub(crate) fn new(
-        state: Arc<ClientState>,
+        source: Source,
         progress: watch::Receiver<ReaderNotifications>,
         tasks: JoinSet<()>,
     ) -> Self {
         Self(Arc::new(ClientInner {
-            state,
+            source,
             progress,
             _tasks: tasks,
         }))
@@ -50,7 +68,7 @@ impl Client {
 
     /// The newest bundle. Never waits; empty and not ready before the first bundle.
     pub fn snapshot(&self) -> Arc<Snapshot> {
-        self.0.state.snapshot()
+        self.0.source.snapshot()
     }
 
     /// Waits for the first bundle, without a time limit.
@@ -67,7 +85,11 @@ impl Client {
             if snapshot.is_ready() {
                 return Ok(snapshot);
             }
-            progress.changed().await.map_err(|_| Error::Closed)?;
+            if progress.changed().await.is_err() {
+                let last = progress.borrow().refusal.clone();
+                let is_shared = matches!(self.0.source, Source::Shared(_));
+                return Err(last.filter(|_| is_shared).map_or(Error::Closed, Into::into));
+            }
             let now = progress.borrow_and_update().clone();
             if let Some(refusal) = now.refusal.filter(|_| now.refusals > refusals)
                 && !self.snapshot().is_ready()
@@ -77,14 +99,39 @@ impl Client {
         }
     }
 
+    /// Waits until the sandbox [loses its access](Snapshot::ended), and returns why. It costs nothing
+    /// while tokens change.
+    pub async fn ended(&self) -> String {
+        let mut progress = self.0.progress.clone();
+        loop {
+            progress.mark_unchanged();
+            let expiry = {
+                let snapshot = self.snapshot();
+                if let Some(cause) = snapshot.ended() {
+                    return cause.to_owned();
+                }
+                snapshot.expiry()
+            };
+            tokio::select! {
+                () = expiry => {}
+                Ok(()) = progress.changed() => {}
+            }
+        }
+    }
+
     /// Notifies about every change from now on. A slow reader sees the newest state only.
     pub fn subscribe(&self) -> Changes {
         let mut progress = self.0.progress.clone();
         let version = progress.borrow_and_update().version;
+        let listener = match &self.0.source {
+            Source::Own(_) => None,
+            Source::Shared(subscription) => Some(subscription.listen()),
+        };
         Changes {
-            state: Arc::clone(&self.0.state),
+            source: self.0.source.clone(),
             progress,
             version,
+            _listener: listener,
         }
     }
 
@@ -139,8 +186,8 @@ impl Client {
             origin: origin.to_owned(),
             ..report_about(provider, credential_key, generation)
         };
-        let report = self.active_endpoint()?.report(request).await?;
-        self.0.state.counters.reports.inc();
+        let report = self.send_report(request).await?;
+        self.metrics().reports.inc();
         Ok(report)
     }
 
@@ -161,27 +208,44 @@ impl Client {
                 accepted: true,
                 ..report_about(provider, credential_key, generation)
             };
-            self.active_endpoint()?.report(request).await?;
+            self.send_report(request).await?;
         }
         Ok(())
     }
 
+    async fn send_report(
+        &self,
+        request: ReportTokenRequest,
+    ) -> Result<(Report, Option<String>), Error> {
+        let endpoint = self.active_endpoint()?;
+        match &self.0.source {
+            Source::Own(_) => endpoint.report(request).await,
+            Source::Shared(subscription) => subscription.report_once(&endpoint, request).await,
+        }
+    }
+
     fn active_endpoint(&self) -> Result<Arc<ActiveEndpoint>, Error> {
-        let active = self.0.state.active_endpoint.load_full();
+        let active = match &self.0.source {
+            Source::Own(state) => state.active_endpoint.load_full(),
+            Source::Shared(subscription) => subscription.endpoint().map(Arc::new),
+        };
         active.ok_or_else(|| Error::Unanswered("no endpoint serves".to_owned()))
     }
 
     /// Adds calls to the cluster's record. A report may be repeated.
     ///
     /// # Errors
-    /// As [`report`](Self::report). Replicas of release 0.1.1 keep no record.
+    /// As [`report`](Self::report).
     pub async fn report_calls(&self, report: CallReport) -> Result<(), Error> {
         self.active_endpoint()?.report_calls(report).await
     }
 
-    /// Counters since the client was built.
+    /// Counters since the client was built. The clients of a shared agent have them in common.
     pub fn metrics(&self) -> &Metrics {
-        &self.0.state.counters
+        match &self.0.source {
+            Source::Own(state) => &state.counters,
+            Source::Shared(subscription) => subscription.counters(),
+        }
     }
 
     /// Counters and the state of bundle and tokens in the text format of Prometheus, without
@@ -215,10 +279,12 @@ impl fmt::Debug for Client {
 /// A subscription to changes of the bundle.
 #[derive(Clone, Debug)]
 pub struct Changes {
-    state: Arc<ClientState>,
+    source: Source,
     progress: watch::Receiver<ReaderNotifications>,
     /// The last change that this subscription has returned.
     version: u64,
+    /// A shared agent announces changes of tokens only while this exists.
+    _listener: Option<Arc<()>>,
 }
 
 impl Changes {
@@ -238,6 +304,6 @@ impl Changes {
             .map_err(|_| Error::Closed)?
             .version;
         self.version = now;
-        Ok(self.state.snapshot())
+        Ok(self.source.snapshot())
     }
 }

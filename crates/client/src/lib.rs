@@ -94,7 +94,8 @@
 //!
 //! Structure: `cache` (the newest bundle), `endpoints` (selection), `scheduler` (stream, call or
 //! pause) and `server_clock` are state machines without IO that take time as an argument. `driver`
-//! is the task that runs them, with `connections` (gRPC) and `resolve` (DNS).
+//! is the task that runs them, with `connections` (gRPC) and `resolve` (DNS). `shared` replaces the
+//! driver for the many sandboxes of a shared agent.
 //!
 //! [placeholders]: placeholder
 
@@ -130,7 +131,6 @@ pub use evermint_proto::v1::{
     McpRules, PlainVariable, Problem, ProviderSetting, QueryPattern, RequestPattern, RuleSet,
     TokenUsage,
 };
-pub use follow::check_in::AgentConnection;
 pub use follow::report::Report;
 pub use follow::resolve::{Resolve, SystemResolver};
 pub use login::agent::AgentLogin;
@@ -138,5 +138,5 @@ pub use login::sandbox_token::Renewals;
 pub use login::token_file::TokenFile;
 pub use login::token_source::{BoxError, TokenSource};
 pub use metrics::Metrics;
-pub use shared::SharedClients;
+pub use shared::{AgentConnection, SharedClients};
 pub use timing::Timing;

@@ -3,6 +3,8 @@
 
 use std::time::Duration;
 
+use crate::follow::endpoints::Backoff;
+
 /// Timeouts and intervals; the defaults fit the defaults of the gateway.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Timing {
@@ -32,8 +34,7 @@ pub struct Timing {
     pub rewatch: Duration,
     /// Interval of DNS lookups, ± 25 %.
     pub resolve: Duration,
-    /// Interval of attempts to return to the preferred endpoint. The clients of a shared agent
-    /// that has none each return to a random one, so that their streams spread.
+    /// Interval of attempts to return to the preferred endpoint.
     pub failback: Duration,
 }
 
@@ -57,6 +58,13 @@ impl Default for Timing {
 }
 
 impl Timing {
+    pub(crate) fn backoff(&self) -> Backoff {
+        Backoff {
+            base: self.backoff_base,
+            cap: self.backoff_cap,
+        }
+    }
+
     /// The first setting that is zero: none of them may be.
     pub(crate) fn zero(&self) -> Option<&'static str> {
         [

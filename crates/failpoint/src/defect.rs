@@ -57,6 +57,18 @@ pub enum Defect {
     StaysWithoutLeader,
     /// Commands and credential helpers ask only the first replica in their list.
     AsksOnlyFirstReplica,
+    /// The key of a bundle's part omits the user.
+    PartLacksUser,
+    /// It omits the narrowing, the renames and the rules.
+    PartLacksAttachment,
+    /// It omits the account to which a sandbox is kept.
+    PartLacksAccount,
+    /// It omits that a sandbox has a backend.
+    PartLacksBackend,
+    /// It omits that a sandbox has allowed hosts.
+    PartLacksHosts,
+    /// It omits the variables that earlier providers have taken.
+    PartLacksLostVariables,
 }
 
 impl Defect {

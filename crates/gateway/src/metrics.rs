@@ -21,8 +21,11 @@ evermint_metrics::metrics! {
         dropped_connections: IntCounterVec = "evermint_api_dropped_connections_total", "reason";
         /// Open connections to the API.
         open_connections: IntGauge = "evermint_api_open_connections";
-        /// Open watch streams of sandboxes.
+        /// Open streams of bundles: one for each sidecar, and one for each shared agent that uses this
+        /// replica.
         watch_streams: IntGauge = "evermint_watch_streams";
+        /// Sandboxes in the streams of shared agents.
+        subscriptions: IntGauge = "evermint_subscribed_sandboxes";
     }
 }
 

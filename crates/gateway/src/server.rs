@@ -23,6 +23,7 @@ use evermint_proto::v1::refreshes_server::RefreshesServer;
 use evermint_proto::v1::resources_server::ResourcesServer;
 use evermint_proto::v1::sandbox_tokens_server::SandboxTokensServer;
 use evermint_proto::v1::sandboxes_server::SandboxesServer;
+use evermint_proto::v1::subscriptions_server::SubscriptionsServer;
 use evermint_proto::v1::webhooks_server::WebhooksServer;
 use evermint_runtime::supervise;
 use evermint_tls::{ClientAuth, ConnectionLimiter, Files, ParsedFiles, ServerConfigs};
@@ -34,6 +35,7 @@ use tonic::transport::server::TcpIncoming;
 use tonic_health::pb::health_server::{Health, HealthServer};
 
 use crate::api::grpc::Services;
+use crate::api::grpc::subscriptions;
 use crate::api::local::LocalApi;
 use crate::auth::admin_token::AdminToken;
 use crate::auth::authenticate::{AuthMethods, Authenticator};
@@ -155,7 +157,7 @@ async fn run(
         },
         rates: RateLimiter::new(&bounds),
         anonymous: AnonymousRequests::default(),
-        denied_calls: DeniedCalls::new(&ports.metrics),
+        denied_calls: Arc::new(DeniedCalls::new(&ports.metrics)),
         audit_export: ports.audit_export.clone(),
         bounds: bounds.clone(),
         metrics: ports.metrics.clone(),
@@ -285,6 +287,10 @@ fn routes(
         .add_service(limited!(SandboxesServer))
         .add_service(limited!(SandboxTokensServer))
         .add_service(limited!(BundlesServer))
+        .add_service(
+            SubscriptionsServer::new(services.clone())
+                .max_decoding_message_size(subscriptions::REQUEST_MAX),
+        )
         .add_service(limited!(CallsServer))
         .add_service(limited!(ClientsServer))
         .add_service(limited!(ResourcesServer))

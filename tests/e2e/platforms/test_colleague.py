@@ -102,6 +102,7 @@ def test_one_command_gives_a_colleague_access_and_one_ends_it_at_each_replica(ho
         tab.wait_for_text("crm")
 
     assert on_laptop("./evermint sandbox create box --provider crm").returncode == 0
+    assert on_laptop("./evermint sandbox token box --out box.token").returncode == 0
     watches = []
     for host in "abc":
         watch = f"./evermint sandbox watch box --context team --gateway https://{host}:7443"
@@ -110,7 +111,7 @@ def test_one_command_gives_a_colleague_access_and_one_ends_it_at_each_replica(ho
 
     removal = shell.run(REMOVE)
     removed_at = time.monotonic()
-    assert "not applied yet" not in removal and "sandbox team/box (created by alice)" in removal, removal
+    assert "not applied yet" not in removal and "sandbox team/box" in removal, removal
     assert all(watch.wait(timeout=60) != 0 for watch in watches)
     print(f"the watches ended {time.monotonic() - removed_at:.1f} s after the removal")
 
@@ -129,4 +130,5 @@ def test_one_command_gives_a_colleague_access_and_one_ends_it_at_each_replica(ho
     status = json.loads(shell.run("evermint cluster status -o json"))
     (last,) = [replica["id"] for replica in status["replicas"] if replica["api_address"] == "https://c:7443"]
     hosts.run("c", "systemctl stop evermint")
-    assert f"not applied yet by replica {last}:" in shell.run(REMOVE)
+    unconfirmed = shell.call(f"{REMOVE.strip()} 2>&1")
+    assert unconfirmed.returncode == 3 and f"not applied yet by replica {last}:" in unconfirmed.stdout, unconfirmed.stdout

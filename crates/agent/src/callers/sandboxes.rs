@@ -1,8 +1,8 @@
 //! The sandboxes that a shared agent currently serves.
 //!
 //! The agent learns of a sandbox from the first request with its secret. It then starts a task that
-//! *follows* the sandbox: it presents the secret to the cluster, and keeps receiving the sandbox's
-//! current tokens. The task stops when the sandbox loses its access or becomes idle.
+//! *follows* the sandbox: it subscribes with the secret, and sleeps while the tokens change. The task
+//! stops when the sandbox loses its access or becomes idle.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -23,7 +23,6 @@ use crate::error_response::ErrorResponse;
 use crate::quota::Quota;
 use crate::state::{AgentState, Common};
 use crate::telemetry::names;
-use crate::upstream::lease::{self, Lease};
 
 /// Maximum number of secrets that the cluster is asked about at a time. Others wait.
 const CHECKS_MAX: usize = 128;
@@ -90,23 +89,7 @@ impl Sandboxes {
 
     /// Updates the metric by which an operator sees an outage before calls fail.
     pub(crate) fn measure_staleness(&self) {
-        let of = |entry: &Entry| {
-            entry
-                .outcome
-                .borrow()
-                .as_ref()?
-                .as_ref()
-                .ok()?
-                .client
-                .snapshot()
-                .staleness()
-        };
-        let longest = self
-            .known()
-            .values()
-            .filter_map(of)
-            .max()
-            .unwrap_or_default();
+        let longest = self.clients.staleness();
         self.common
             .metrics
             .staleness
@@ -196,12 +179,10 @@ impl Sandboxes {
         let (state, recording) = self.common.sandbox(client.clone(), Some(quota.clone()));
         outcome.send_replace(Some(Ok(Arc::clone(&state))));
 
-        // A lease without providers ends only when the whole sandbox loses its access. Its open
-        // tunnels are then closed.
-        let lease = Lease::new(&client, []);
+        // When the sandbox loses its access, its open tunnels are closed.
         tokio::select! {
-            ended = lease::ended(Some(&lease)) => {
-                tracing::info!({ names::SANDBOX } = name, "{}", ended.message);
+            cause = client.ended() => {
+                tracing::info!({ names::SANDBOX } = name, "the sandbox no longer has access: {cause}");
                 self.known().remove(&key);
                 state.tasks.abort();
             }

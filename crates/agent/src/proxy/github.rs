@@ -207,7 +207,7 @@ async fn look_up_owner(state: &AgentState, installation: Credential<'_>) -> Opti
         .header(USER_AGENT, "evermint-agent");
 
     let response = state
-        .upstream
+        .upstream()
         .call(request.body(body::empty()).ok()?, None)
         .await
         .ok()?;

@@ -77,8 +77,7 @@ struct Outputs {
     /// The connection of an agent for many sandboxes. It works even after this sandbox has lost its
     /// access.
     connection: Option<AgentConnection>,
-    /// Signed by the cluster, it lets `connection` report calls in the name of this sandbox. Empty
-    /// if the cluster sent none.
+    /// Signed by the cluster, it lets `connection` report calls in the name of this sandbox.
     report_key: String,
     /// Has only the calls that the cluster has not confirmed.
     report: Mutex<CallReport>,
@@ -179,7 +178,7 @@ impl Outputs {
     /// Sends the last report, and retries it if that can help.
     async fn report_rest(&self) {
         // Without its own connection, the agent cannot report for a sandbox that is gone.
-        let can_retry = self.connection.is_some() && !self.report_key.is_empty();
+        let can_retry = self.connection.is_some();
         let mut pause = REPORT_INTERVAL;
         while self.report().await.is_err() && can_retry {
             sleep(pause).await;
@@ -188,19 +187,10 @@ impl Outputs {
     }
 
     async fn send(&self, report: CallReport) -> Result<(), Error> {
-        if let Some(connection) = &self.connection
-            && !self.report_key.is_empty()
-        {
-            match connection
-                .report_calls(&self.report_key, report.clone())
-                .await
-            {
-                // A replica of release 0.1.3 only takes reports in the name of the sandbox.
-                Err(Error::Refused(_)) => {}
-                outcome => return outcome,
-            }
+        match &self.connection {
+            Some(connection) => connection.report_calls(&self.report_key, report).await,
+            None => self.client.report_calls(report).await,
         }
-        self.client.report_calls(report).await
     }
 
     async fn collect(&self) {

@@ -255,7 +255,7 @@ impl<'a> Exchange<'a> {
                 self.record.set_delivery(Delivery::Unanswered);
                 match attempt.connection {
                     Some(connection) => Box::pin(upstream::call_over(connection, request)).await,
-                    None => state.upstream.call(request, None).await,
+                    None => state.upstream().call(request, None).await,
                 }
             });
             tokio::select! {

@@ -81,7 +81,9 @@ async fn needs_credential(state: &AgentState, url: &Uri) -> bool {
         return false;
     };
 
-    let answer = state.upstream.call(request, Instant::now() + PROBE_TIMEOUT);
+    let answer = state
+        .upstream()
+        .call(request, Instant::now() + PROBE_TIMEOUT);
     answer.await.is_ok_and(|answer| {
         // APIs use 400, 401, 403, 404 and 422 for a missing key.
         answer.status().is_client_error() && answer.status() != http::StatusCode::TOO_MANY_REQUESTS

@@ -11,11 +11,11 @@ use std::time::Duration;
 
 use evermint_core::bundle::{OlderBundle, SeenGeneration};
 use evermint_core::id::Position;
-use evermint_core::time::{MonoMs, UnixMs};
+use evermint_core::time::UnixMs;
 use evermint_proto::v1;
 
 use crate::bundle::content::{BundleContent, Enforcement};
-use crate::bundle::server_clock::ServerClock;
+use crate::bundle::server_clock::{Arrival, Reading, ServerClock};
 
 /// A bundle, or a heartbeat about the bundle that the client already has.
 #[derive(Debug)]
@@ -31,24 +31,8 @@ pub(crate) struct ReceivedUpdate {
     pub(crate) lacks_leader: bool,
 }
 
-/// No call takes longer than this unless the machine was suspended: call timeouts do not count
-/// suspended time.
-const RESPONSE_TIME_MAX: Duration = Duration::from_secs(60);
-
-/// Replicas that are in contact with the leader agree on the cluster time to within this.
-const CLOCK_TOLERANCE: Duration = Duration::from_secs(5);
-
 /// A replica before release 0.1.6 does not say that it lacks a leader, but this staleness shows it.
 const CUT_OFF_STALENESS_MS: u64 = 3_000;
-
-/// When an update arrived, on this machine's clock.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Arrival {
-    /// The response to a request.
-    Answer { sent: MonoMs, received: MonoMs },
-    /// A later message of a stream.
-    Message { received: MonoMs },
-}
 
 /// Reasons to reject an update and ask another replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -98,25 +82,6 @@ pub(crate) struct CachedBundle {
     pub(crate) fresh_as_of: UnixMs,
 }
 
-impl CachedBundle {
-    /// Whether `update` proves that the estimate of the cluster clock is ahead. That happens if an
-    /// earlier update came from a replica with a wrong clock, or if this machine's boot time has
-    /// jumped.
-    fn is_ahead_of(&self, update: &ReceivedUpdate, arrival: Arrival) -> bool {
-        // Only a replica in contact with the leader knows the time better.
-        if update.staleness > CLOCK_TOLERANCE {
-            return false;
-        }
-
-        let earliest_plausible = match arrival {
-            Arrival::Answer { sent, .. } => self.clock.earliest_at(sent),
-            // A message may have been delayed, but it cannot have overtaken the one before it.
-            Arrival::Message { .. } => self.server_time,
-        };
-        update.server_time + CLOCK_TOLERANCE < earliest_plausible
-    }
-}
-
 impl NewestBundle {
     /// The `min_generation` of the next request.
     pub(crate) fn newest_generation(&self) -> Position {
@@ -138,15 +103,17 @@ impl NewestBundle {
         update: ReceivedUpdate,
         arrival: Arrival,
     ) -> Result<CacheChange, RejectedUpdate> {
-        if let Arrival::Answer { sent, received } = arrival
-            && received.since(sent) > RESPONSE_TIME_MAX
-        {
+        if arrival.was_suspended() {
             return Err(RejectedUpdate::Suspended);
         }
         let mut newest_generation = self.newest_generation;
         newest_generation.accept(update.generation)?;
         let before = self.held.as_ref();
-        let is_contradicted = before.is_some_and(|held| held.is_ahead_of(&update, arrival));
+        let reading = Reading {
+            time: update.server_time,
+            staleness: update.staleness,
+            arrival,
+        };
         // A bundle with the revision that is cached has the same content.
         let new = update
             .content
@@ -157,20 +124,8 @@ impl NewestBundle {
             (None, None) => return Err(RejectedUpdate::NoBundle),
         };
         // After a contradiction, all times start again from this update.
-        let before = if is_contradicted { None } else { before };
-        let clock_before = before.map(|h| h.clock);
-        let clock = match (arrival, clock_before) {
-            (Arrival::Message { received }, Some(clock)) => {
-                clock.observe(received, update.server_time)
-            }
-            // The estimate is too low by the message's travel time, until the next response.
-            (Arrival::Message { received }, None) => {
-                ServerClock::from_response(None, received, received, update.server_time)
-            }
-            (Arrival::Answer { sent, received }, before) => {
-                ServerClock::from_response(before, sent, received, update.server_time)
-            }
-        };
+        let before = before.filter(|held| !held.clock.is_ahead_of(reading, held.server_time));
+        let clock = ServerClock::after(before.map(|held| held.clock), reading);
         let fresh_as_of = update.server_time.minus(update.staleness);
         self.held = Some(CachedBundle {
             content,
@@ -222,6 +177,8 @@ impl ReceivedUpdate {
 
 #[cfg(test)]
 mod tests {
+    use evermint_core::time::MonoMs;
+
     use super::*;
 
     const START: u64 = 1_800_000_000_000;

@@ -7,7 +7,40 @@
 //! the duration of the request. Expiry is checked against the latest possible time: the error is at
 //! most one round trip, and values always expire early rather than late.
 
+use std::time::Duration;
+
 use evermint_core::time::{MonoMs, UnixMs};
+
+/// No call takes longer than this unless the machine was suspended: call timeouts do not count
+/// suspended time.
+const RESPONSE_TIME_MAX: Duration = Duration::from_secs(60);
+
+/// Replicas that are in contact with the leader agree on the cluster time to within this.
+const CLOCK_TOLERANCE: Duration = Duration::from_secs(5);
+
+/// When a message arrived, on this machine's clock.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Arrival {
+    /// The response to a request.
+    Answer { sent: MonoMs, received: MonoMs },
+    /// A later message of a stream.
+    Message { received: MonoMs },
+}
+
+impl Arrival {
+    /// Whether the machine was suspended while it waited, so that the time in the response is useless.
+    pub(crate) fn was_suspended(self) -> bool {
+        matches!(self, Self::Answer { sent, received } if received.since(sent) > RESPONSE_TIME_MAX)
+    }
+}
+
+/// The cluster time in a message, and the staleness of its replica.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Reading {
+    pub(crate) time: UnixMs,
+    pub(crate) staleness: Duration,
+    pub(crate) arrival: Arrival,
+}
 
 /// An estimate of the cluster clock, as offsets from this machine's clock in milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,6 +56,33 @@ pub(crate) struct ServerClock {
 const ROUNDING_MS: i64 = 1;
 
 impl ServerClock {
+    /// The estimate after a message.
+    pub(crate) fn after(before: Option<Self>, reading: Reading) -> Self {
+        match (reading.arrival, before) {
+            (Arrival::Message { received }, Some(clock)) => clock.observe(received, reading.time),
+            // The estimate is too low by the message's travel time, until the next response.
+            (Arrival::Message { received }, None) => {
+                Self::from_response(None, received, received, reading.time)
+            }
+            (Arrival::Answer { sent, received }, before) => {
+                Self::from_response(before, sent, received, reading.time)
+            }
+        }
+    }
+
+    /// Whether a message proves that this estimate is ahead. That happens if an earlier one came from
+    /// a replica with a wrong clock, or if this machine's boot time has jumped. `previous` is the time
+    /// in the message before it on the same stream.
+    pub(crate) fn is_ahead_of(self, reading: Reading, previous: UnixMs) -> bool {
+        let earliest_plausible = match reading.arrival {
+            Arrival::Answer { sent, .. } => self.earliest_at(sent),
+            // A message may have been delayed, but it cannot have overtaken the one before it.
+            Arrival::Message { .. } => previous,
+        };
+        // Only a replica in contact with the leader knows the time better.
+        reading.staleness <= CLOCK_TOLERANCE && reading.time + CLOCK_TOLERANCE < earliest_plausible
+    }
+
     /// Updates the estimate from a response with the time `server`.
     pub(crate) fn from_response(
         before: Option<Self>,
@@ -67,7 +127,7 @@ fn offset(server: UnixMs, here: MonoMs) -> i64 {
     signed(server.0).saturating_sub(signed(here.0))
 }
 
-fn signed(ms: u64) -> i64 {
+pub(crate) fn signed(ms: u64) -> i64 {
     i64::try_from(ms).unwrap_or(i64::MAX)
 }
 

@@ -37,8 +37,14 @@ use crate::bundle::server_clock::ServerClock;
 use crate::placeholder::{Placeholders, ResolveError, Resolver, conceal, fits, host_matches};
 
 /// The cause in [`Snapshot::ended`] at the end of a sandbox's lifetime.
-pub(crate) const SANDBOX_EXPIRED: &str = "it has expired, because its time to live is over; start \
+const SANDBOX_EXPIRED: &str = "it has expired, because its time to live is over; start \
     the program again with a longer --ttl, or in a named sandbox without one";
+
+/// How much earlier than the client a replica may see the end of a sandbox's lifetime.
+const EXPIRY_TOLERANCE: Duration = Duration::from_secs(1);
+
+/// Longest wait for that end without a look at the clock: timers stop while the machine sleeps.
+const CLOCK_CHECK: Duration = Duration::from_secs(10);
 
 /// One immutable bundle. Each access to a value checks whether it may be used at that time.
 ///
@@ -53,10 +59,10 @@ pub struct Snapshot {
     clock: Arc<dyn Clock>,
     max_staleness: Duration,
     /// Why the cluster has taken the bundle away.
-    pub(crate) end: Option<String>,
+    end: Option<String>,
     /// The hosts that the sandbox may reach; `None` if it has no such list. It is kept when the
     /// bundle is taken away.
-    pub(crate) allowed_hosts: Option<Arc<[HostPattern]>>,
+    allowed_hosts: Option<Arc<[HostPattern]>>,
 }
 
 /// Why a value may not be used now. The caller must not use an old copy.
@@ -90,6 +96,70 @@ impl Snapshot {
             max_staleness,
             end: None,
         }
+    }
+
+    /// The successor with the bundle `held`. Placeholders that programs have got stay valid.
+    pub(crate) fn updated(&self, held: Option<CachedBundle>) -> Self {
+        let placeholders = Arc::clone(&self.placeholders);
+        let mut next = Self::new(
+            held,
+            placeholders,
+            Arc::clone(&self.clock),
+            self.max_staleness,
+        );
+        if !next.has_content_of(self) {
+            next.placeholders = Arc::new(match next.content() {
+                Some(content) => content.placeholders(&self.placeholders),
+                None => self.placeholders.revoked(),
+            });
+        }
+        next
+    }
+
+    /// The successor after the cluster has ended the sandbox's access.
+    pub(crate) fn ended_by(&self, cause: &str) -> Self {
+        // The cluster deletes an expired sandbox, and then cannot tell why it is gone.
+        let has_expired = self
+            .remaining_lifetime()
+            .is_some_and(|left| left < EXPIRY_TOLERANCE);
+        Self {
+            end: Some(if has_expired { SANDBOX_EXPIRED } else { cause }.to_owned()),
+            // A sandbox must not reach more hosts after its deletion than before.
+            allowed_hosts: self.allowed_hosts.clone(),
+            ..self.updated(None)
+        }
+    }
+
+    /// Keeps only what a successor needs.
+    pub(crate) fn without_bundle(&self) -> Self {
+        Self {
+            held: None,
+            ..self.clone()
+        }
+    }
+
+    /// Completes at the end of the sandbox's lifetime, if it has one. It does not keep the bundle.
+    pub(crate) fn expiry(&self) -> impl Future<Output = ()> + use<> {
+        let clock = Arc::clone(&self.clock);
+        let end = self
+            .remaining_lifetime()
+            .map(|left| clock.read().boot + left);
+        async move {
+            let Some(end) = end else {
+                return std::future::pending().await;
+            };
+            while clock.read().boot < end {
+                tokio::time::sleep(end.since(clock.read().boot).min(CLOCK_CHECK)).await;
+            }
+        }
+    }
+
+    pub(crate) fn has_content_of(&self, other: &Self) -> bool {
+        self.content().map(std::ptr::from_ref) == other.content().map(std::ptr::from_ref)
+    }
+
+    pub(crate) fn held(&self) -> Option<&CachedBundle> {
+        self.held.as_ref()
     }
 
     /// A snapshot with only this route, as `Inference/ResolveRoute` returns it. Its token never
@@ -770,7 +840,8 @@ mod tests {
     use evermint_proto::v1;
 
     use super::*;
-    use crate::bundle::cache::{Arrival, NewestBundle, ReceivedUpdate};
+    use crate::bundle::cache::{NewestBundle, ReceivedUpdate};
+    use crate::bundle::server_clock::Arrival;
 
     /// Boot time, set by hand; the other clocks are wrong.
     #[derive(Default)]

@@ -21,19 +21,14 @@ use tonic::transport::{Certificate, Channel, Endpoint};
 use tonic::{Request, Streaming};
 
 use crate::error::Error;
-use crate::follow::endpoints::{Condition, EndpointAddress};
+use crate::follow::endpoints::EndpointAddress;
 use crate::follow::failure::{CallFailure, CallFailureKind};
-use crate::follow::pool::{Group, Pool};
-use crate::follow::shared_endpoint::{Priority, SharedEndpoint, Turn};
 use crate::follow::url::Url;
 use crate::login::token_source::TokenSource;
 use crate::timing::Timing;
 
 /// Maximum size of a bundle in bytes.
-const BUNDLE_MAX: usize = 16 << 20;
-
-/// For this long, the clients of a group share the result of [`Connections::new_channel`].
-const NEW_CHANNEL_AGE: Duration = Duration::from_secs(2);
+pub(crate) const BUNDLE_MAX: usize = 16 << 20;
 
 /// One connection for each endpoint, opened at first use.
 pub(crate) struct Connections {
@@ -47,11 +42,6 @@ pub(crate) struct Connections {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) timing: Timing,
     pub(crate) channels: HashMap<EndpointAddress, Channel>,
-    /// The source of `channels`, if other clients use them too.
-    pub(crate) group: Option<Arc<Group>>,
-    /// The source of `shared`. Without it, requests need no turn.
-    pub(crate) pool: Option<Arc<Pool>>,
-    pub(crate) shared: HashMap<EndpointAddress, Arc<SharedEndpoint>>,
     /// Receives the addresses that the replicas advertise.
     pub(crate) replica_addresses: Option<mpsc::Sender<Vec<String>>>,
 }
@@ -64,53 +54,6 @@ pub(crate) type OpenStream = (
 );
 
 impl Connections {
-    /// Joins the other clients of the pool at these endpoints, and leaves them at all others.
-    pub(crate) fn share(&mut self, targets: impl Iterator<Item = EndpointAddress>) {
-        if let Some(pool) = &self.pool {
-            let shared = targets.map(|target| (target, pool.endpoint(target)));
-            self.shared = shared.collect();
-        }
-    }
-
-    /// Waits until a request may be sent to `target`.
-    pub(crate) fn turn(
-        &self,
-        target: EndpointAddress,
-        priority: Priority,
-    ) -> impl Future<Output = Turn> + use<> {
-        let shared = self.shared.get(&target).cloned();
-        async move {
-            match shared {
-                Some(shared) => shared.turn(priority).await,
-                None => Turn::default(),
-            }
-        }
-    }
-
-    /// What the clients in the pool know about `target`.
-    pub(crate) fn condition(&self, target: EndpointAddress) -> Condition {
-        let shared = self.shared.get(&target);
-        shared.map_or(Condition::Healthy, |shared| shared.condition())
-    }
-
-    pub(crate) fn record_load(&self, target: EndpointAddress, is_overloaded: bool) {
-        if let Some(shared) = self.shared.get(&target) {
-            shared.record_load(is_overloaded);
-        }
-    }
-
-    pub(crate) fn record_response(&self, target: EndpointAddress) {
-        if let Some(shared) = self.shared.get(&target) {
-            shared.record(true);
-        }
-    }
-
-    pub(crate) fn record_failure(&self, target: EndpointAddress, failure: &CallFailure) {
-        if let Some(shared) = self.shared.get(&target) {
-            shared.record(!failure.is_unanswered);
-        }
-    }
-
     /// Requests the bundle once. Also returns the time of the request on this machine's clock.
     pub(crate) async fn call(
         &mut self,
@@ -123,7 +66,7 @@ impl Connections {
         let outcome = timeout(bound, attempt).await;
         outcome.unwrap_or_else(|_| {
             self.channels.remove(&target);
-            Err(CallFailure::unanswered(format!(
+            Err(CallFailure::transient(format!(
                 "no answer within {bound:?}"
             )))
         })
@@ -193,30 +136,25 @@ impl Connections {
         }
     }
 
-    /// Another connection to an endpoint. Behind a load balancer, it may reach another replica.
-    pub(crate) fn new_channel(&self, target: EndpointAddress) -> Result<Channel, CallFailure> {
-        match &self.group {
-            Some(group) => group.channel(target, NEW_CHANNEL_AGE, || self.connect(target)),
-            None => self.connect(target),
-        }
-    }
-
     /// The connection to an endpoint. It is created if necessary, and connects at its first
     /// request.
     pub(crate) fn channel(&mut self, target: EndpointAddress) -> Result<Channel, CallFailure> {
         if let Some(channel) = self.channels.get(&target) {
             return Ok(channel.clone());
         }
-        let channel = match &self.group {
-            Some(group) => group.channel(target, Duration::MAX, || self.connect(target))?,
-            None => self.connect(target)?,
-        };
+        let channel = self.connect(target)?;
         self.channels.insert(target, channel.clone());
         Ok(channel)
     }
 
-    /// Connects to the address; TLS and requests name the URL's host.
-    fn connect(&self, target: EndpointAddress) -> Result<Channel, CallFailure> {
+    /// The endpoint, for the log.
+    pub(crate) fn name(&self, target: EndpointAddress) -> String {
+        format!("{} at {}", self.urls[target.url].origin(), target.address)
+    }
+
+    /// Another connection to an endpoint. Behind a load balancer, it may reach another replica. TLS
+    /// and requests name the URL's host.
+    pub(crate) fn connect(&self, target: EndpointAddress) -> Result<Channel, CallFailure> {
         let url = &self.urls[target.url];
         // The connector does TLS, so tonic must not.
         let endpoint = Endpoint::from_shared(format!("http://{}", target.address));
@@ -244,7 +182,7 @@ impl Connections {
     }
 }
 
-fn report_replica_addresses(sender: &mpsc::Sender<Vec<String>>, response: &MetadataMap) {
+pub(crate) fn report_replica_addresses(sender: &mpsc::Sender<Vec<String>>, response: &MetadataMap) {
     if let Ok(slot) = sender.try_reserve()
         && let Some(Ok(list)) = response.get(REPLICAS).map(MetadataValue::to_str)
     {
@@ -284,7 +222,7 @@ pub(crate) async fn authenticated<T>(
 }
 
 /// A secret as a metadata value that is marked as sensitive.
-pub(crate) fn header(prefix: &str, secret: &Secret) -> Result<MetadataValue<Ascii>, CallFailure> {
+fn header(prefix: &str, secret: &Secret) -> Result<MetadataValue<Ascii>, CallFailure> {
     let text = format!("{prefix}{}", secret.expose_str().unwrap_or_default());
     let mut header = MetadataValue::<Ascii>::try_from(text.into_bytes())
         .map_err(|_| CallFailure::transient("the sandbox token is not a valid header value"))?;
@@ -305,10 +243,7 @@ pub(crate) fn check_ca(ca: &Certificate) -> Result<(), Error> {
 }
 
 /// Waits for the next message of a stream, at most `bound`.
-pub(crate) async fn next(
-    stream: &mut Streaming<v1::WatchBundleResponse>,
-    bound: Duration,
-) -> Result<v1::WatchBundleResponse, CallFailure> {
+pub(crate) async fn next<T>(stream: &mut Streaming<T>, bound: Duration) -> Result<T, CallFailure> {
     match timeout(bound, stream.message()).await {
         Ok(Ok(Some(message))) => Ok(message),
         Ok(Ok(None)) => Err(CallFailure::cut("it ended without a status")),

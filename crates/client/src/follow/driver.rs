@@ -15,39 +15,31 @@ use evermint_proto::v1;
 use evermint_runtime::catch_panic;
 use futures::future::{BoxFuture, Fuse, FusedFuture as _, FutureExt as _};
 use tokio::sync::{Notify, watch};
-use tokio::time::{Instant, sleep, sleep_until};
-use tonic::{Code, Streaming};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tonic::Code;
 
-use crate::bundle::cache::{Arrival, CacheChange, NewestBundle, ReceivedUpdate, RejectedUpdate};
+use crate::bundle::cache::{NewestBundle, ReceivedUpdate, RejectedUpdate};
 use crate::bundle::content::Enforcement;
-use crate::bundle::snapshot::SANDBOX_EXPIRED;
+use crate::bundle::server_clock::Arrival;
 use crate::bundle::snapshot::Snapshot;
 use crate::choice::{HEAD_START, STALE_WAIT};
 use crate::follow::connections;
 use crate::follow::connections::Connections;
-use crate::follow::endpoints::{Condition, EndpointAddress, Endpoints, Selection};
+use crate::follow::endpoints::{EndpointAddress, Endpoints, Selection};
 use crate::follow::failure::{CallFailure, CallFailureKind};
-use crate::follow::handover::Handover;
 use crate::follow::lookup::Addresses;
+use crate::follow::moves::{BundleStream, Move, Offer, Plan, Reason, answered, single};
 use crate::follow::report::ActiveEndpoint;
 use crate::follow::scheduler::{Scheduler, SchedulerStep};
-use crate::follow::search::{Found, Search, Wanted};
-use crate::follow::shared_endpoint::{Priority, Turn};
 use crate::login::sandbox_token::CurrentToken;
 use crate::names;
-use crate::placeholder::Placeholders;
 use crate::state::{ClientState, ReaderNotifications};
-
-/// How much earlier than the client a replica may see the end of a sandbox's lifetime.
-const EXPIRY_TOLERANCE: Duration = Duration::from_secs(1);
-
-type BundleStream = Streaming<v1::WatchBundleResponse>;
 
 /// Why the client has stopped reading a stream.
 enum StreamEnd {
     Failed(CallFailure),
-    /// Its token has expired, or the client has found a replica with a leader.
-    Left,
+    /// Its token has expired.
+    Expired,
     /// Another stream is open already.
     Replaced(EndpointAddress, Box<BundleStream>),
 }
@@ -63,12 +55,8 @@ pub(crate) struct Driver {
     /// The token with which the sandbox logs in, if a new one can be obtained after it has expired.
     /// Its expiry then does not drop the bundle.
     pub(crate) replaceable: Option<Arc<CurrentToken>>,
-    pub(crate) max_staleness: Duration,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) cache: NewestBundle,
-    /// The placeholders that were handed to child processes. They are carried over from one bundle
-    /// to the next.
-    pub(crate) placeholders: Arc<Placeholders>,
     pub(crate) endpoints: Endpoints,
     pub(crate) scheduler: Scheduler,
     pub(crate) connections: Connections,
@@ -94,8 +82,6 @@ pub(crate) struct Driver {
     pub(crate) refused_login: Option<String>,
     /// Whether the last update came from a replica without a leader.
     pub(crate) lacks_leader: bool,
-    /// Whether the last message of the stream has reported an overload.
-    pub(crate) is_overloaded: bool,
     /// Whether a replica has reported, since the last update, that the sandbox was deleted or its
     /// token revoked.
     pub(crate) has_access_ended: bool,
@@ -112,136 +98,42 @@ impl Driver {
 
     async fn keep_updating(&mut self) {
         self.update_addresses();
-        let mut has_just_called = false;
         loop {
             if self.addresses.has_changed().unwrap_or(false) {
                 self.update_addresses();
             }
             self.fail_back().await;
 
-            match (self.pick(), self.scheduler.step(self.now())) {
+            match (
+                self.endpoints.pick(self.now()),
+                self.scheduler.step(self.now()),
+            ) {
                 (Selection::NoAddress, _) => self.wait_for_address().await,
                 (Selection::Wait(delay), _) => self.wait_for_backoff(delay).await,
                 (Selection::Use(_), SchedulerStep::Pause(delay)) => sleep(delay).await,
-                (Selection::Use(target), SchedulerStep::Call) => {
-                    let Some(turn) = self.turn(target).await else {
-                        continue;
-                    };
-                    has_just_called = if self.scheduler.suspects_proxy() {
-                        self.call_or_move_on(target, turn).await
-                    } else {
-                        self.call(target, turn).await
-                    };
+                (Selection::Use(target), SchedulerStep::Call)
+                    if self.scheduler.suspects_proxy() =>
+                {
+                    self.call_or_move_on(target).await;
                 }
-                // An answered call has shown that the replica keeps up. A proxy may hold back the
-                // stream that follows, and that must not use up the turns of other sandboxes.
-                (Selection::Use(target), SchedulerStep::Watch) if has_just_called => {
-                    has_just_called = false;
-                    self.watch(target, Turn::default()).await;
-                }
-                (Selection::Use(target), SchedulerStep::Watch) => {
-                    if let Some(turn) = self.turn(target).await {
-                        self.watch(target, turn).await;
-                    }
-                }
+                (Selection::Use(target), SchedulerStep::Call) => self.call(target).await,
+                (Selection::Use(target), SchedulerStep::Watch) => self.watch(target).await,
             }
         }
     }
 
-    fn pick(&mut self) -> Selection {
-        self.endpoints
-            .learn(|target| self.connections.condition(target));
-        self.endpoints.pick(self.now())
-    }
-
-    /// Waits for a turn at `target`. `None` if other sandboxes have found it unreachable meanwhile,
-    /// and there is a better choice.
-    async fn turn(&mut self, target: EndpointAddress) -> Option<Turn> {
-        let turn = self.connections.turn(target, self.priority()).await;
-        let has_alternative = self.connections.condition(target) == Condition::Unreachable
-            && self.pick() != Selection::Use(target);
-        (!has_alternative).then_some(turn)
-    }
-
-    /// The priority of a request while there is no stream.
-    fn priority(&self) -> Priority {
-        if self.cache.held().is_some() {
-            Priority::Unwatched
-        } else if self.has_access_ended {
-            Priority::Background
-        } else {
-            Priority::New
-        }
-    }
-
-    /// Switches back to the preferred endpoint if it responds and has a leader. This is for a client
-    /// that polls; one with a stream uses a [`Handover`].
+    /// Lets a client that polls return to its preferred endpoint.
     async fn fail_back(&mut self) {
-        if Instant::now() < self.next_failback || !self.scheduler.is_polling() {
-            return;
-        }
-        self.next_failback = Instant::now() + self.connections.timing.failback;
-
-        let Some(target) = self.endpoints.better(self.now()) else {
-            return;
-        };
-        let updated = match self.fetch(target).await {
-            Ok((_, update)) if update.lacks_leader => return,
-            Ok((sent, update)) => self.update(target, update, Some(sent)),
-            Err(failure) => Err(failure),
-        };
-        match updated {
-            Ok(()) => {
-                self.state.counters.calls_answered.inc();
-                self.state.counters.failbacks.inc();
-                self.endpoints.succeeded(target);
-            }
-            Err(failure) => self.on_failback_failure(target, &failure),
+        if self.scheduler.is_polling()
+            && self.next_failback <= Instant::now()
+            && let Some(current) = self.active_endpoint
+            && let Some(moving) = self.start_move(Reason::Preferred, current, false)
+        {
+            drop(self.finish_move(moving.await));
         }
     }
 
-    /// The endpoint to which the stream at `current` should try to move.
-    fn failback_target(&mut self, current: EndpointAddress) -> Option<EndpointAddress> {
-        let (now, timing) = (self.now(), &self.connections.timing);
-        if self.connections.pool.is_none() {
-            self.next_failback = Instant::now() + timing.failback;
-            return self.endpoints.better(now);
-        }
-
-        self.next_failback = Instant::now() + self.endpoints.spread(timing.failback);
-        if !self.is_overloaded {
-            return self.endpoints.home(now);
-        }
-        self.endpoints
-            .learn(|target| self.connections.condition(target));
-        self.endpoints.refuge(now, current)
-    }
-
-    /// In a shared agent, an overload brings the next attempt to move forward. The streams leave
-    /// over some seconds, so that the other replicas can report their own overload in time.
-    fn on_load_report(&mut self, target: EndpointAddress, is_overloaded: bool) {
-        self.is_overloaded = is_overloaded;
-        self.connections.record_load(target, is_overloaded);
-        if is_overloaded && self.connections.pool.is_some() {
-            let delay = self.endpoints.spread(self.connections.timing.failback / 3);
-            self.next_failback = self.next_failback.min(Instant::now() + delay);
-        }
-    }
-
-    fn on_failback_failure(&mut self, target: EndpointAddress, failure: &CallFailure) {
-        self.state.counters.calls_failed.inc();
-        tracing::debug!(
-            { names::ENDPOINT } = self.name(target),
-            { names::CAUSE } = %failure.kind,
-            "cannot move to a better endpoint"
-        );
-
-        self.connections.record_failure(target, failure);
-        let now = self.now();
-        self.endpoints.failed(target, now, None, failure.pushback);
-    }
-
-    fn watch_request(&self) -> v1::WatchBundleRequest {
+    fn request(&self) -> v1::WatchBundleRequest {
         v1::WatchBundleRequest {
             sandbox: self.sandbox.clone(),
             workspace: self.workspace.clone(),
@@ -250,47 +142,106 @@ impl Driver {
         }
     }
 
-    fn bundle_request(&self) -> v1::GetBundleRequest {
-        v1::GetBundleRequest {
-            sandbox: self.sandbox.clone(),
-            workspace: self.workspace.clone(),
-            min_generation: self.cache.newest_generation().0,
-            ..v1::GetBundleRequest::default()
+    /// Prepares an attempt to move away from `current`. `None` if there is nowhere to go.
+    fn start_move(
+        &mut self,
+        reason: Reason,
+        current: EndpointAddress,
+        opens_stream: bool,
+    ) -> Option<BoxFuture<'static, Offer>> {
+        let targets = match reason {
+            Reason::NewLogin => vec![current],
+            Reason::Preferred => {
+                self.next_failback = Instant::now() + self.connections.timing.failback;
+                vec![self.endpoints.better(self.now())?]
+            }
+            Reason::NoLeader | Reason::NoContact => self.endpoints.others(current),
+        };
+        let mut candidates = Vec::from_iter(
+            targets
+                .into_iter()
+                .map(|t| (t, self.connections.channel(t))),
+        );
+        // A single address may be that of a load balancer.
+        if candidates.is_empty() {
+            candidates.push((current, self.connections.connect(current)));
         }
+
+        let attempt = Move {
+            reason,
+            candidates,
+            request: self.request(),
+            opens_stream,
+            enforcement: self.enforcement,
+            wait: self.connections.timing.attempt,
+        };
+        Some(attempt.start(&self.connections))
     }
 
-    /// Requests the bundle once. Also returns the time of the request.
-    async fn fetch(
-        &mut self,
-        target: EndpointAddress,
-    ) -> Result<(MonoMs, ReceivedUpdate), CallFailure> {
-        let request = self.bundle_request();
-        let (sent, answer) = self.connections.call(target, request).await?;
+    /// Takes an offer, and returns its stream if it has one.
+    fn finish_move(&mut self, offer: Offer) -> Result<Option<Box<BundleStream>>, CallFailure> {
+        let Offer { reason, target, .. } = offer;
+        let taken = offer.answer.and_then(|answer| {
+            // A message without a bundle confirms the revision in the request, and no later one.
+            if answer.update.content.is_none() && offer.known_revision != self.cache.revision() {
+                return Err(CallFailure::transient("the bundle has changed meanwhile"));
+            }
+            let has_new_connection = reason.is_search() && self.active_endpoint == Some(target);
+            self.connections.channels.insert(target, answer.channel);
+            self.update(target, answer.update, Some(answer.sent))?;
+            if has_new_connection {
+                // Reports and renewals have to use it too.
+                self.switch_to(target)?;
+            }
+            Ok(answer.stream)
+        });
 
-        let update = ReceivedUpdate::answer(answer, self.enforcement);
-        let update = update.ok_or_else(|| CallFailure::transient(RejectedUpdate::NoBundle))?;
-        Ok((sent, update))
+        match &taken {
+            Ok(_) if reason == Reason::NewLogin => {}
+            Ok(_) => {
+                self.state
+                    .counters
+                    .failbacks
+                    .inc_by((reason == Reason::Preferred).into());
+                self.endpoints.succeeded(target);
+            }
+            Err(failure) if reason.is_search() && failure.kind.end_of_access().is_some() => {
+                self.on_endpoint_failure(target, failure.clone());
+            }
+            Err(failure) => {
+                tracing::debug!(
+                    { names::ENDPOINT } = self.connections.name(target),
+                    { names::CAUSE } = %failure.kind,
+                    ?reason,
+                    "cannot move to an endpoint"
+                );
+                if reason == Reason::Preferred {
+                    self.state.counters.calls_failed.inc();
+                    self.endpoints
+                        .failed(target, self.now(), None, failure.pushback);
+                }
+            }
+        }
+        taken
     }
 
     /// Stores the bundle of `target`, or that of a better replica if `target` has no leader.
-    async fn update_from_best(
-        &mut self,
-        target: EndpointAddress,
-        turn: Turn,
-    ) -> Result<(), CallFailure> {
-        let (sent, update) = self.fetch(target).await?;
-        drop(turn);
+    async fn update_from_best(&mut self, target: EndpointAddress) -> Result<(), CallFailure> {
+        let (sent, response) = self
+            .connections
+            .call(target, single(&self.request()))
+            .await?;
+        let update = answered(response, self.enforcement)?;
 
-        let wanted = if update.is_outdated() {
-            Wanted::Recent
+        let reason = if update.is_outdated() {
+            Reason::NoContact
         } else {
-            Wanted::Current
+            Reason::NoLeader
         };
         if update.lacks_leader
-            && let Some(found) = self
-                .search(target, wanted, self.priority(), STALE_WAIT)
-                .await
-            && self.move_to(found)
+            && let Some(moving) = self.start_move(reason, target, false)
+            && let Ok(offer) = timeout(STALE_WAIT, moving).await
+            && self.finish_move(offer).is_ok()
         {
             return Ok(());
         }
@@ -300,92 +251,41 @@ impl Driver {
         Ok(())
     }
 
-    /// Starts to look for a better replica than the one at `stale`.
-    fn search(
-        &mut self,
-        stale: EndpointAddress,
-        wanted: Wanted,
-        priority: Priority,
-        wait: Duration,
-    ) -> BoxFuture<'static, Option<Found>> {
-        let search = Search {
-            stale,
-            others: self.endpoints.others(stale),
-            request: self.bundle_request(),
-            enforcement: self.enforcement,
-            wanted,
-            priority,
-        };
-        search.start(&mut self.connections, wait)
-    }
-
-    /// Acts on the response that a search has found. Returns whether that replica serves from now
-    /// on.
-    fn move_to(&mut self, found: Found) -> bool {
-        let target = found.target;
-        self.connections.channels.insert(target, found.channel);
-        let has_same_address = self.active_endpoint == Some(target);
-
-        let mut moved = found
-            .response
-            .and_then(|(sent, update)| self.update(target, update, Some(sent)));
-        if moved.is_ok() && has_same_address {
-            // Reports and renewals have to use the new connection too.
-            moved = self.switch_to(target);
+    /// Makes a single request, and records its outcome for the endpoint and the scheduler.
+    async fn call(&mut self, target: EndpointAddress) {
+        if let Err(failure) = self.update_from_best(target).await {
+            return self.on_call_failure(target, failure);
         }
+        self.state.counters.calls_answered.inc();
 
-        match moved {
-            Ok(()) => {
-                self.endpoints.succeeded(target);
-                true
-            }
-            Err(failure) => {
-                self.on_endpoint_failure(target, failure);
-                false
-            }
+        let was_polling = self.scheduler.is_polling();
+        self.scheduler.answered(self.now());
+        if let Some(lifetime) = self.state.snapshot().shortest_token_lifetime() {
+            self.scheduler.poll_before_expiry(self.now(), lifetime);
         }
-    }
-
-    /// Makes a single request, and records its outcome for the endpoint and the scheduler. Returns
-    /// whether it was answered.
-    async fn call(&mut self, target: EndpointAddress, turn: Turn) -> bool {
-        match self.update_from_best(target, turn).await {
-            Ok(()) => {
-                self.state.counters.calls_answered.inc();
-
-                let was_polling = self.scheduler.is_polling();
-                self.scheduler.answered(self.now());
-                if let Some(lifetime) = self.state.snapshot().shortest_token_lifetime() {
-                    self.scheduler.poll_before_expiry(self.now(), lifetime);
-                }
-                if self.scheduler.is_polling() && !was_polling {
-                    self.state.counters.fallbacks_to_polling.inc();
-                    tracing::warn!(
-                        "streams keep closing early, possibly because of a proxy; polling \
-                         instead for a while"
-                    );
-                }
-                true
-            }
-            Err(failure) => {
-                self.on_call_failure(target, failure);
-                false
-            }
+        if self.scheduler.is_polling() && !was_polling {
+            self.state.counters.fallbacks_to_polling.inc();
+            tracing::warn!(
+                "streams keep closing early, possibly because of a proxy; polling instead for a \
+                 while"
+            );
         }
     }
 
     /// Makes the request that follows a stream which ended early. An unanswered ping ends a stream
     /// in the same way as a proxy does, so `target` may be frozen, and only gets a head start.
-    async fn call_or_move_on(&mut self, target: EndpointAddress, turn: Turn) -> bool {
-        let wait = self.connections.timing.attempt;
-        let search = self.search(target, Wanted::Recent, self.priority(), wait);
-        let delayed_search = sleep(HEAD_START).then(|()| search);
+    async fn call_or_move_on(&mut self, target: EndpointAddress) {
+        let moving = self.start_move(Reason::NoContact, target, false);
+        let found = async {
+            sleep(HEAD_START).await;
+            Some(moving?.await).filter(Offer::is_conclusive)
+        };
         tokio::select! {
-            is_answered = self.call(target, turn) => is_answered,
-            Some(found) = delayed_search => {
-                let failure = CallFailure::unanswered("its stream ended, and it does not respond");
+            () = self.call(target) => {}
+            Some(offer) = found => {
+                let failure = CallFailure::transient("its stream ended, and it does not respond");
                 self.on_call_failure(target, failure);
-                self.move_to(found)
+                drop(self.finish_move(offer));
             }
         }
     }
@@ -397,29 +297,26 @@ impl Driver {
     }
 
     /// Opens a stream, and publishes its updates and those of its successors until one closes.
-    async fn watch(&mut self, mut target: EndpointAddress, turn: Turn) {
+    async fn watch(&mut self, mut target: EndpointAddress) {
         self.login_changes.mark_unchanged();
-        let opened = self.connections.watch(target, self.watch_request()).await;
+        let opened = self.connections.watch(target, self.request()).await;
         let mut opened_at = Instant::now();
 
         let opened = opened.and_then(|(sent, first, stream)| {
-            self.on_load_report(target, first.overloaded);
             let update = ReceivedUpdate::message(first, self.enforcement);
             self.update(target, update, Some(sent)).map(|()| stream)
         });
-        // After a failure, the turn ends only when the other sandboxes can know of it.
         let mut stream = match opened {
             Ok(stream) => stream,
             Err(failure) => return self.on_stream_failure(target, failure, Duration::ZERO),
         };
-        drop(turn);
 
         loop {
             match self.follow(target, stream).await {
                 StreamEnd::Failed(failure) => {
                     return self.on_stream_failure(target, failure, opened_at.elapsed());
                 }
-                StreamEnd::Left => return self.scheduler.ended(opened_at.elapsed()),
+                StreamEnd::Expired => return self.scheduler.ended(opened_at.elapsed()),
                 StreamEnd::Replaced(new_target, successor) => {
                     self.scheduler.ended(opened_at.elapsed());
                     (target, stream, opened_at) = (new_target, *successor, Instant::now());
@@ -451,7 +348,7 @@ impl Driver {
         if suspects_proxy && matches!(failure.kind, CallFailureKind::Cut(_)) {
             // Either a proxy cut the stream or the endpoint failed. The next call shows which.
             tracing::debug!(
-                { names::ENDPOINT } = self.name(target),
+                { names::ENDPOINT } = self.connections.name(target),
                 { names::CAUSE } = %failure.kind,
                 "stream ended early"
             );
@@ -467,62 +364,40 @@ impl Driver {
 
         let silence = self.connections.timing.silence;
         let mut arrival = Instant::now();
-        let mut search = Fuse::terminated();
-        let mut searches = 0;
-        let mut next_search = Instant::now();
-        let mut handover = Fuse::terminated();
-        let mut handovers = 0;
-        // When to open a successor with the new login; `None` if this stream has the newest one.
-        let mut next_login = None;
+        let mut plan = Plan {
+            login: None,
+            search: None,
+        };
+        let mut moving = Fuse::terminated();
         loop {
+            match (self.lacks_leader, plan.search) {
+                (true, None) => plan.search = Some((arrival, 0)),
+                (false, Some(_)) => (plan.search, moving) = (None, Fuse::terminated()),
+                (true, Some(_)) | (false, None) => {}
+            }
+            let (due, reason) = plan.next(self.next_failback);
             let left = silence.saturating_sub(arrival.elapsed());
+
             let message = tokio::select! {
                 message = connections::next(&mut stream, left) => message,
                 Ok(()) = self.login_changes.changed() => {
-                    // A running handover may have read the previous login.
-                    handover = Fuse::terminated();
-                    (handovers, next_login) = (0, Some(Instant::now()));
+                    // A running move may have read the previous login.
+                    (plan.login, moving) = (Some((Instant::now(), 0)), Fuse::terminated());
                     continue;
                 }
-                () = sleep_until(next_login.unwrap_or(arrival)),
-                    if next_login.is_some() && handover.is_terminated() =>
-                {
-                    handover = self.start_handover(target, target).fuse();
+                () = sleep_until(due), if moving.is_terminated() => {
+                    let started = self.start_move(reason, target, true);
+                    moving = started.map_or_else(Fuse::terminated, |started| started.fuse());
                     continue;
                 }
-                () = sleep_until(self.next_failback), if handover.is_terminated() => {
-                    if let Some(better) = self.failback_target(target) {
-                        handover = self.start_handover(target, better).fuse();
-                    }
-                    continue;
-                }
-                ended = &mut handover => {
-                    let Some(ended) = ended else { continue };
-                    match self.finish_handover(target, ended) {
-                        Ok(replaced) => return replaced,
-                        // The stream goes on until its own login ends.
-                        Err(failure) if failure.kind.refusal().is_some() => next_login = None,
-                        Err(failure) if next_login.is_some() => {
-                            handovers += 1;
-                            let backoff = self.endpoints.search_backoff(handovers);
-                            let pause = backoff.max(failure.pushback.unwrap_or_default());
-                            next_login = Some(Instant::now() + pause);
+                offer = &mut moving => {
+                    let (reason, new_target) = (offer.reason, offer.target);
+                    match self.finish_move(offer) {
+                        Ok(successor) => {
+                            return StreamEnd::Replaced(new_target, successor.expect("it was asked for"));
                         }
-                        Err(_) => {}
+                        Err(why) => plan.failed(reason, &why, |n| self.endpoints.move_backoff(n)),
                     }
-                    continue;
-                }
-                () = sleep_until(next_search), if self.lacks_leader && search.is_terminated() => {
-                    let wait = self.connections.timing.attempt;
-                    search = self.search(target, Wanted::Current, Priority::Background, wait).fuse();
-                    continue;
-                }
-                found = &mut search => {
-                    if let Some(found) = found && self.move_to(found) {
-                        return StreamEnd::Left;
-                    }
-                    searches += 1;
-                    next_search = Instant::now() + self.endpoints.search_backoff(searches);
                     continue;
                 }
             };
@@ -533,84 +408,17 @@ impl Driver {
                     return StreamEnd::Failed(CallFailure::silent(silence));
                 }
                 // The next stream is opened with the current token.
-                Err(failure) if failure.kind.is_end_of_token() => return StreamEnd::Left,
+                Err(failure) if failure.kind.is_end_of_token() => return StreamEnd::Expired,
                 Err(failure) => return StreamEnd::Failed(failure),
             };
             arrival = Instant::now();
-            self.on_load_report(target, message.overloaded);
 
             let update = ReceivedUpdate::message(message, self.enforcement);
             if let Err(failure) = self.update(target, update, None) {
                 return StreamEnd::Failed(failure);
             }
             self.endpoints.succeeded(target);
-            if !self.lacks_leader {
-                search = Fuse::terminated();
-                searches = 0;
-                next_search = arrival;
-            }
         }
-    }
-
-    fn start_handover(
-        &mut self,
-        current: EndpointAddress,
-        target: EndpointAddress,
-    ) -> BoxFuture<'static, Option<Handover>> {
-        let request = self.watch_request();
-        Handover::start(
-            &mut self.connections,
-            target,
-            target != current,
-            request,
-            self.enforcement,
-        )
-    }
-
-    /// Takes the first update of a successor to the stream at `current`.
-    ///
-    /// A failure never ends the sandbox's access: the stream that is still open reports that.
-    fn finish_handover(
-        &mut self,
-        current: EndpointAddress,
-        handover: Handover,
-    ) -> Result<StreamEnd, CallFailure> {
-        let target = handover.target;
-        let is_failback = target != current;
-
-        let accepted = handover.opened.and_then(|successor| {
-            self.connections
-                .record_load(target, successor.is_overloaded);
-            if successor.is_overloaded && is_failback {
-                return Err(CallFailure::transient("the replica is overloaded"));
-            }
-            let first = successor.first;
-            if first.lacks_leader && is_failback {
-                return Err(CallFailure::transient("the replica has no leader"));
-            }
-            // A message without a bundle confirms the revision in the request, and no later one.
-            if first.content.is_none() && handover.known_revision != self.cache.revision() {
-                return Err(CallFailure::transient("the bundle has changed meanwhile"));
-            }
-            self.update(target, first, Some(successor.sent))?;
-            self.on_load_report(target, successor.is_overloaded);
-            Ok(StreamEnd::Replaced(target, Box::new(successor.stream)))
-        });
-
-        match &accepted {
-            Ok(_) if is_failback => {
-                self.state.counters.failbacks.inc();
-                self.endpoints.succeeded(target);
-            }
-            Ok(_) => {}
-            Err(failure) if is_failback => self.on_failback_failure(target, failure),
-            Err(failure) => tracing::debug!(
-                { names::ENDPOINT } = self.name(target),
-                { names::CAUSE } = %failure.kind,
-                "cannot open a stream with the new login"
-            ),
-        }
-        accepted
     }
 
     /// Stores and publishes an update. `sent` is the time of the request if this is its response.
@@ -620,10 +428,6 @@ impl Driver {
         update: ReceivedUpdate,
         sent: Option<MonoMs>,
     ) -> Result<(), CallFailure> {
-        if sent.is_some() {
-            self.connections.record_response(target);
-        }
-
         let lacks_leader = update.lacks_leader;
         if lacks_leader && self.has_access_ended {
             return Err(CallFailure::transient(RejectedUpdate::AccessEnded));
@@ -638,7 +442,7 @@ impl Driver {
             self.state.counters.heartbeats.inc();
         }
 
-        let change = self.cache.update(update, arrival).map_err(|rejected| {
+        self.cache.update(update, arrival).map_err(|rejected| {
             if let RejectedUpdate::Older(_) = rejected {
                 self.state.counters.older_refused.inc();
             }
@@ -651,7 +455,7 @@ impl Driver {
         if self.active_endpoint != Some(target) {
             self.switch_to(target)?;
         }
-        self.publish(change, None);
+        self.publish(self.state.snapshot().updated(self.cache.held().cloned()));
         Ok(())
     }
 
@@ -661,7 +465,7 @@ impl Driver {
             self.state.counters.failovers.inc();
         }
         tracing::info!(
-            { names::ENDPOINT } = self.name(target),
+            { names::ENDPOINT } = self.connections.name(target),
             "connected to endpoint"
         );
 
@@ -680,41 +484,16 @@ impl Driver {
         Ok(())
     }
 
-    /// Publishes a new snapshot, and notifies subscribers if the content changed. `end` is the
-    /// reason if the sandbox has lost its access.
-    fn publish(&mut self, change: CacheChange, end: Option<&str>) {
-        let has_changed = change == CacheChange::Changed;
-        let held = self.cache.held().cloned();
-        if has_changed {
-            self.placeholders = Arc::new(match &held {
-                Some(held) => held.content.placeholders(&self.placeholders),
-                None => self.placeholders.revoked(),
-            });
-        }
-
-        let mut snapshot = Snapshot::new(
-            held,
-            Arc::clone(&self.placeholders),
-            Arc::clone(&self.clock),
-            self.max_staleness,
-        );
-        snapshot.end = end.map(str::to_owned);
-        if !snapshot.is_ready() {
-            // A sandbox must not reach more hosts after its deletion than before.
-            snapshot
-                .allowed_hosts
-                .clone_from(&self.state.snapshot().allowed_hosts);
-        }
-
-        if has_changed {
+    /// Publishes a new snapshot, and notifies subscribers if the content changed.
+    fn publish(&mut self, snapshot: Snapshot) {
+        let snapshot = Arc::new(snapshot);
+        let before = self.state.snapshot.swap(Arc::clone(&snapshot));
+        if !snapshot.has_content_of(&before) {
             tracing::info!(
                 { names::GENERATION } = snapshot.generation().map(|g| g.0),
                 { names::REVISION } = snapshot.revision(),
                 "bundle changed"
             );
-        }
-        self.state.snapshot.store(Arc::new(snapshot));
-        if has_changed {
             self.state.counters.changes.inc();
             self.progress.send_modify(|progress| progress.version += 1);
         }
@@ -724,9 +503,7 @@ impl Driver {
     /// says about the sandbox: it drops the bundle if access has ended, and asks for another token
     /// if the current one was refused.
     fn on_endpoint_failure(&mut self, target: EndpointAddress, failure: CallFailure) {
-        self.connections.record_failure(target, &failure);
-
-        let endpoint = self.name(target);
+        let endpoint = self.connections.name(target);
         let cause = &failure.kind;
         if self.reported {
             tracing::debug!({ names::ENDPOINT } = endpoint, { names::CAUSE } = %cause, "endpoint failed");
@@ -762,14 +539,13 @@ impl Driver {
 
     /// Drops the bundle. The driver keeps trying, because the sandbox may get new credentials.
     fn end_access(&mut self, cause: &str) {
-        // The cluster deletes an expired sandbox, and then cannot tell why it is gone.
-        let lifetime = self.state.snapshot().remaining_lifetime();
-        let has_expired = lifetime.is_some_and(|left| left < EXPIRY_TOLERANCE);
-        let cause = if has_expired { SANDBOX_EXPIRED } else { cause };
-
         if self.cache.clear() {
-            tracing::warn!({ names::CAUSE } = cause, "the sandbox no longer has access");
-            self.publish(CacheChange::Changed, Some(cause));
+            let ended = self.state.snapshot().ended_by(cause);
+            tracing::warn!(
+                { names::CAUSE } = ended.ended(),
+                "the sandbox no longer has access"
+            );
+            self.publish(ended);
         }
     }
 
@@ -824,12 +600,6 @@ impl Driver {
 
         let channels = &mut self.connections.channels;
         channels.retain(|target, _| self.endpoints.knows(*target));
-        self.connections.share(self.endpoints.all());
-    }
-
-    fn name(&self, target: EndpointAddress) -> String {
-        let url = self.connections.urls[target.url].origin();
-        format!("{url} at {}", target.address)
     }
 
     /// Monotonic time since the driver started.

@@ -30,16 +30,6 @@ pub(crate) enum Selection {
     NoAddress,
 }
 
-/// What all clients of a shared agent know about an endpoint, from best to worst.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Condition {
-    Healthy,
-    /// Its replica says that it has too little CPU time for its streams.
-    Overloaded,
-    /// The last request got no response from a replica.
-    Unreachable,
-}
-
 /// How long a failed endpoint is not used.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Backoff {
@@ -50,7 +40,7 @@ pub(crate) struct Backoff {
 }
 
 impl Backoff {
-    fn after(self, failures: u32) -> Duration {
+    pub(crate) fn after(self, failures: u32) -> Duration {
         self.base
             .saturating_mul(1 << failures.min(20))
             .min(self.cap)
@@ -74,7 +64,6 @@ struct EndpointHealth {
     target: EndpointAddress,
     /// Random, so that the sandboxes of a cluster spread over its replicas.
     rank: u64,
-    condition: Condition,
     /// Number of failures in a row.
     failures: u32,
     /// Not used before this time.
@@ -105,7 +94,6 @@ impl Endpoints {
                 self.known.push(EndpointHealth {
                     target,
                     rank,
-                    condition: Condition::Healthy,
                     failures: 0,
                     backoff_until: MonoMs(0),
                     refusal: None,
@@ -118,35 +106,20 @@ impl Endpoints {
         self.known.iter().any(|k| k.target == target)
     }
 
-    pub(crate) fn all(&self) -> impl Iterator<Item = EndpointAddress> {
-        self.known.iter().map(|k| k.target)
-    }
-
-    /// Takes over what other clients know.
-    pub(crate) fn learn(&mut self, condition: impl Fn(EndpointAddress) -> Condition) {
-        for known in &mut self.known {
-            known.condition = condition(known.target);
-        }
-    }
-
     /// All endpoints except `target`.
     pub(crate) fn others(&self, target: EndpointAddress) -> Vec<EndpointAddress> {
-        self.all().filter(|other| *other != target).collect()
+        let all = self.known.iter().map(|k| k.target);
+        all.filter(|other| *other != target).collect()
     }
 
-    /// A random time from `interval / 2` to `interval`, so that clients do not act together.
-    pub(crate) fn spread(&mut self, interval: Duration) -> Duration {
-        self.jitter.backoff(interval)
-    }
-
-    /// The pause after this many searches or handovers that have failed.
-    pub(crate) fn search_backoff(&mut self, searches: u32) -> Duration {
-        self.jitter.backoff(self.backoff.after(searches))
+    /// The pause after this many moves that have failed.
+    pub(crate) fn move_backoff(&mut self, failures: u32) -> Duration {
+        self.jitter.backoff(self.backoff.after(failures))
     }
 
     /// Selects the endpoint for a request at `now`.
     pub(crate) fn pick(&self, now: MonoMs) -> Selection {
-        if let Some(best) = self.best(now, None) {
+        if let Some(best) = self.best(now) {
             return Selection::Use(best);
         }
         match self.known.iter().map(|k| k.backoff_until).min() {
@@ -155,34 +128,19 @@ impl Endpoints {
         }
     }
 
-    /// Among the endpoints without a running backoff, this prefers a good condition, then few
-    /// failures, then the current one, then the preferred URL.
-    fn best(&self, now: MonoMs, except: Option<EndpointAddress>) -> Option<EndpointAddress> {
+    /// Among the endpoints without a running backoff, this prefers few failures, then
+    /// the current one, then the preferred URL.
+    fn best(&self, now: MonoMs) -> Option<EndpointAddress> {
         let best = self
             .known
             .iter()
-            .filter(|k| k.backoff_until <= now && Some(k.target) != except)
+            .filter(|k| k.backoff_until <= now)
             .min_by_key(|k| {
                 let is_current = Some(k.target) == self.current;
                 let is_preferred = Some(k.target.url) == self.preferred;
-                (k.condition, k.failures, !is_current, !is_preferred, k.rank)
+                (k.failures, !is_current, !is_preferred, k.rank)
             });
         best.map(|k| k.target)
-    }
-
-    /// Where to move from the overloaded endpoint `current`. If no other one is known to be
-    /// healthy, this is a random one, because only a request can show that it has recovered.
-    pub(crate) fn refuge(
-        &mut self,
-        now: MonoMs,
-        current: EndpointAddress,
-    ) -> Option<EndpointAddress> {
-        let best = self.best(now, Some(current))?;
-        if self.find(best)?.condition == Condition::Healthy {
-            return Some(best);
-        }
-        let others = self.others(current).into_iter();
-        others.min_by_key(|_| self.jitter.next_u64())
     }
 
     /// The preferred endpoint, if the client should try to fail back to it: another endpoint is in
@@ -195,16 +153,6 @@ impl Endpoints {
         let mut candidates = self.known.iter();
         let found = candidates.find(|k| k.target.url == preferred && k.backoff_until <= now)?;
         Some(found.target)
-    }
-
-    /// Like [`better`](Self::better). Without a preferred URL, this is the endpoint that the client
-    /// would pick if none had ever failed.
-    pub(crate) fn home(&self, now: MonoMs) -> Option<EndpointAddress> {
-        if self.preferred.is_some() {
-            return self.better(now);
-        }
-        let home = self.known.iter().min_by_key(|k| k.rank)?;
-        (self.current != Some(home.target) && home.backoff_until <= now).then_some(home.target)
     }
 
     /// The endpoint began a stream. Its failures are not reset: an endpoint that begins streams and

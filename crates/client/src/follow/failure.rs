@@ -26,8 +26,6 @@ pub(crate) struct CallFailure {
     pub(crate) kind: CallFailureKind,
     /// The server asked for this delay before the next request.
     pub(crate) pushback: Option<Duration>,
-    /// No replica has responded, so the failure says nothing about this sandbox.
-    pub(crate) is_unanswered: bool,
 }
 
 /// Failure classes, by what the client does next.
@@ -56,14 +54,6 @@ impl CallFailure {
         Self {
             kind: CallFailureKind::Transient(cause.to_string()),
             pushback: None,
-            is_unanswered: false,
-        }
-    }
-
-    pub(crate) fn unanswered(cause: impl ToString) -> Self {
-        Self {
-            is_unanswered: true,
-            ..Self::transient(cause)
         }
     }
 
@@ -71,7 +61,6 @@ impl CallFailure {
         Self {
             kind: CallFailureKind::Cut(cause.to_string()),
             pushback: None,
-            is_unanswered: true,
         }
     }
 
@@ -79,7 +68,6 @@ impl CallFailure {
         Self {
             kind: CallFailureKind::Silent(bound),
             pushback: None,
-            is_unanswered: true,
         }
     }
 
@@ -103,7 +91,6 @@ impl CallFailure {
             _ => CallFailureKind::Transient(format!("{:?}: {}", status.code(), status.message())),
         };
         Self {
-            is_unanswered: reason.is_none() && kind.refusal().is_none(),
             kind,
             pushback: pushback(status.metadata()),
         }

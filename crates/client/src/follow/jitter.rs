@@ -1,5 +1,6 @@
 //! Random jitter for intervals and backoff. Not for secrets.
 
+use std::hash::{BuildHasher as _, RandomState};
 use std::time::Duration;
 
 use evermint_core::time::millis;
@@ -10,6 +11,10 @@ use evermint_core::time::millis;
 pub(crate) struct Jitter(u64);
 
 impl Jitter {
+    pub(crate) fn random() -> Self {
+        Self::seeded(RandomState::new().hash_one(0))
+    }
+
     pub(crate) fn seeded(seed: u64) -> Self {
         Self(seed)
     }

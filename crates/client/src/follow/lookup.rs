@@ -10,8 +10,8 @@ use tokio::time::{sleep, timeout};
 
 use crate::follow::jitter::Jitter;
 use crate::follow::resolve::Resolve;
+use crate::metrics::Metrics;
 use crate::names;
-use crate::state::ClientState;
 
 /// The addresses of each endpoint, in the order of the endpoints.
 pub(crate) type Addresses = Vec<Vec<SocketAddr>>;
@@ -32,7 +32,7 @@ pub(crate) struct PeriodicLookup {
     /// Requests a lookup before the interval ends.
     pub(crate) wanted: Arc<Notify>,
     pub(crate) addresses: watch::Sender<Addresses>,
-    pub(crate) state: Arc<ClientState>,
+    pub(crate) counters: Metrics,
     pub(crate) jitter: Jitter,
 }
 
@@ -68,7 +68,7 @@ impl PeriodicLookup {
         .await;
         let cause = match answer {
             Ok(Ok(found)) if !found.is_empty() => {
-                self.state.counters.resolutions.inc();
+                self.counters.resolutions.inc();
                 self.publish(found);
                 return;
             }
@@ -76,7 +76,7 @@ impl PeriodicLookup {
             Ok(Err(error)) => error.to_string(),
             Err(_) => "the DNS lookup timed out".to_owned(),
         };
-        self.state.counters.resolutions_failed.inc();
+        self.counters.resolutions_failed.inc();
         tracing::warn!(
             { names::HOST } = self.host,
             { names::CAUSE } = cause,

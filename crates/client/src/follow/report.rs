@@ -92,6 +92,20 @@ impl ActiveEndpoint {
         self.with_timeout(attempt).await.map(drop)
     }
 
+    pub(crate) async fn check_in(
+        &self,
+        request: v1::CheckInRequest,
+    ) -> Result<v1::CheckInResponse, Error> {
+        let attempt = async {
+            let request = authenticated(self.source.as_deref(), request).await?;
+            let answer = CallsClient::new(self.channel.clone())
+                .check_in(request)
+                .await;
+            answer.map_err(|status| CallFailure::from_call(&status))
+        };
+        self.with_timeout(attempt).await
+    }
+
     /// Runs one call without retries, and converts its failure to the library's error.
     async fn with_timeout<T>(
         &self,

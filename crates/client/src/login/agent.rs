@@ -18,34 +18,28 @@ pub struct AgentLogin {
     pub proof: Option<TokenFile>,
 }
 
-impl AgentLogin {
-    /// The headers that authenticate the agent. The file is read each time, so that its secret can
-    /// be rotated.
-    pub(crate) async fn metadata(&self) -> Result<Vec<(&'static str, Secret)>, BoxError> {
-        let id = self.client_id.as_deref();
-        let mut metadata = Vec::from_iter(id.map(|id| ("evermint-agent-id", Secret::from(id))));
-        if let Some(file) = &self.proof {
-            metadata.push(("evermint-agent-proof", file.token().await?));
-        }
-        Ok(metadata)
-    }
-}
-
-/// A sandbox's secret that a program has presented to the agent, together with the agent's own
-/// credentials. The cluster requires both before it sends that sandbox's tokens.
+/// An agent's own credentials, and the secret of the sandbox for which it calls. The cluster requires
+/// both for anything about that sandbox.
 pub(crate) struct ShownSecret {
-    pub(crate) secret: Secret,
+    /// Empty if the agent calls in its own name.
+    pub(crate) secret: Arc<Secret>,
     pub(crate) agent: Arc<AgentLogin>,
 }
 
 #[async_trait]
 impl TokenSource for ShownSecret {
     async fn token(&self) -> Result<Secret, BoxError> {
-        Ok(self.secret.clone())
+        Ok(Secret::clone(&self.secret))
     }
 
+    /// The file is read each time, so that its secret can be rotated.
     async fn metadata(&self) -> Result<Vec<(&'static str, Secret)>, BoxError> {
-        self.agent.metadata().await
+        let id = self.agent.client_id.as_deref();
+        let mut metadata = Vec::from_iter(id.map(|id| ("evermint-agent-id", Secret::from(id))));
+        if let Some(file) = &self.agent.proof {
+            metadata.push(("evermint-agent-proof", file.token().await?));
+        }
+        Ok(metadata)
     }
 
     fn may_be_polled(&self) -> bool {

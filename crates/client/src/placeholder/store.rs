@@ -69,8 +69,9 @@ pub struct Placeholders {
     /// Every variable that was ever secret. Never shrinks, so that a plain value cannot take the
     /// name.
     known: BTreeSet<Arc<str>>,
-    /// The secret variables of the current bundle, by name.
-    entries: BTreeMap<Arc<str>, StoreEntry>,
+    /// The secret variables of the current bundle, by name. They are boxed, because even a small map has
+    /// room for eleven, and a shared agent keeps this for idle sandboxes.
+    entries: BTreeMap<Arc<str>, Box<StoreEntry>>,
     /// The variables that are not secret.
     plain: BTreeMap<String, String>,
     /// The endpoints that secrets had when the sandbox's access ended.
@@ -120,17 +121,20 @@ impl Placeholders {
         given: impl IntoIterator<Item = SecretVariable<'a>>,
         plain: impl IntoIterator<Item = (&'a str, &'a str)>,
     ) -> Self {
-        let mut entries: BTreeMap<Arc<str>, StoreEntry> = BTreeMap::new();
+        let mut entries: BTreeMap<Arc<str>, Box<StoreEntry>> = BTreeMap::new();
         for given in given {
             let handle_fits = given.handle.is_none_or(syntax::is_handle);
             if syntax::is_usable_name(given.key) && handle_fits && !entries.contains_key(given.key)
             {
-                let before = self.entries.get(given.key);
-                entries.insert(given.key.into(), StoreEntry::new(before, revision, given));
+                let before = self.entries.get(given.key).map(Box::as_ref);
+                entries.insert(
+                    given.key.into(),
+                    Box::new(StoreEntry::new(before, revision, given)),
+                );
             }
         }
 
-        let identities = |entries: &BTreeMap<Arc<str>, StoreEntry>| -> Vec<_> {
+        let identities = |entries: &BTreeMap<Arc<str>, Box<StoreEntry>>| -> Vec<_> {
             let each = entries.iter();
             each.map(|(key, e)| (key.clone(), e.identity.clone()))
                 .collect()

@@ -11,7 +11,7 @@ use tonic::Code;
 
 use crate::support;
 use crate::support::{
-    ManualClock, Mood, Replica, builder, bundle, ready, until_counted, until_seen, within,
+    ManualClock, Mood, Replica, builder, bundle, ready, until_counted, until_seen, value, within,
 };
 
 /// The test replica's tokens are valid for one hour: 80 % of it, and a margin.
@@ -132,4 +132,29 @@ async fn a_file_that_is_not_there_yet_is_waited_for() {
     fs::write(&path, "t0").unwrap();
     within(client.wait_ready()).await.unwrap();
     assert_eq!(replica.asked()[0].authorization, "Bearer t0");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_login_that_is_refused_withdraws_nothing_and_is_tried_once() {
+    let clock = ManualClock::new();
+    let replica = Replica::start(&clock, bundle(7, "one"));
+    replica.mood(Mood::Wants("right"));
+    let directory = tempfile::tempdir().unwrap();
+    let login = evermint_client::TokenFile::new(directory.path().join("token"));
+    login
+        .replace(&evermint_core::secret::Secret::from("right"))
+        .unwrap();
+    let (client, _) = ready(builder(&clock, &[&replica]).token_source(login.clone())).await;
+    until_seen(|| client.metrics().streams_begun.get() == 1).await;
+
+    login
+        .replace(&evermint_core::secret::Secret::from("wrong"))
+        .unwrap();
+    replica.until_asked(|asked| asked.len() == 3).await;
+
+    // These heartbeats take much longer than the backoff.
+    let heartbeats = client.metrics().heartbeats.get();
+    until_seen(|| client.metrics().heartbeats.get() > heartbeats + 5).await;
+    assert_eq!(value(&client.snapshot()).as_deref(), Some("one"));
+    assert_eq!(replica.asked().len(), 3);
 }

@@ -39,7 +39,7 @@ pub const SESSION_NAME: &str = "role_session_name";
 
 /// The terms on which a sandbox uses one provider. The default gives it all credentials under their
 /// own names.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Attachment {
     /// The only credential that the sandbox gets, in place of all credentials of the provider.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -62,7 +62,7 @@ impl Attachment {
 }
 
 /// A reference from a sandbox or a client to a derived credential.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Narrowed {
     /// In a command, the key of the parent. In the state, the key of the derived credential.
     pub key: CredentialKey,

@@ -67,7 +67,12 @@ pub struct AttachedInput {
 
 /// Collects the inputs of a sandbox's bundle. `None` if the sandbox does not exist.
 pub fn inputs(state: &State, sandbox: SandboxId) -> Option<Inputs> {
-    let sandbox = state.sandboxes.get(&sandbox)?.clone();
+    let sandbox = state.sandboxes.get(&sandbox)?;
+    Some(inputs_of(state, Arc::clone(sandbox)))
+}
+
+/// Like [`inputs`], for a sandbox that need not be in the state.
+pub fn inputs_of(state: &State, sandbox: Arc<Sandbox>) -> Inputs {
     let workspace = &sandbox.workspace;
 
     let from = (workspace.clone(), Name::least());
@@ -124,12 +129,12 @@ pub fn inputs(state: &State, sandbox: SandboxId) -> Option<Inputs> {
         .chain(of_workspace.iter().map(|route| route.touched))
         .max()
         .unwrap_or_default();
-    Some(Inputs {
+    Inputs {
         sandbox,
         generation,
         routes,
         attached,
-    })
+    }
 }
 
 impl RouteInput {

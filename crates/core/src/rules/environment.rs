@@ -17,7 +17,7 @@ use crate::attachment::Attachment;
 use crate::bundle::{AttachedInput, Inputs};
 use crate::credential::Credential;
 use crate::destinations::{ProviderDestinations, refreshes_of};
-use crate::id::{CredentialKey, Name, SandboxId};
+use crate::id::{CredentialKey, Name};
 use crate::profile::binding::Binding;
 use crate::profile::catalog::Catalog;
 use crate::profile::route::{NoUpstream, Upstream};
@@ -35,6 +35,11 @@ pub struct Environment {
     pub problems: Vec<Problem>,
     /// Where each of the sandbox's routes leads.
     pub upstreams: BTreeMap<Name, Result<Upstream, NoUpstream>>,
+    /// The names that the providers have got.
+    pub names: Vec<CredentialKey>,
+    /// The input of [`handle`] for each minted variable. The variables have no handles yet, so that
+    /// sandboxes can share them.
+    pub handle_inputs: BTreeMap<String, Vec<u8>>,
 }
 
 /// One credential in the environment.
@@ -94,13 +99,29 @@ pub struct Problem {
     pub cause: String,
 }
 
-/// Calculates the environment of the sandbox with these `inputs`.
-pub fn environment(inputs: &Inputs, catalog: &Catalog) -> Environment {
-    let mut builder = EnvironmentBuilder::default();
+/// Calculates the environment of the sandbox with these `inputs`. `lost` has the names that belong to
+/// other providers, each with the name of that provider.
+pub fn environment(
+    inputs: &Inputs,
+    lost: &BTreeMap<CredentialKey, Name>,
+    catalog: &Catalog,
+) -> Environment {
+    let mut builder = EnvironmentBuilder {
+        environment: Environment::default(),
+        taken: lost
+            .iter()
+            .map(|(key, owner)| (key.clone(), owner))
+            .collect(),
+    };
     for attached in &inputs.attached {
         builder.add_provider(inputs, attached, catalog);
     }
-    builder.environment
+
+    let names = builder.taken.into_keys();
+    Environment {
+        names: names.filter(|name| !lost.contains_key(name)).collect(),
+        ..builder.environment
+    }
 }
 
 /// Whether a variable name is reserved, because it begins like a name within a placeholder: with a
@@ -117,11 +138,10 @@ pub fn is_reserved(key: &str) -> bool {
             .is_some_and(|handle| handle.len() == 64 && is_hex(handle))
 }
 
-#[derive(Default)]
 struct EnvironmentBuilder<'a> {
     environment: Environment,
     /// Used names, with the provider that was attached first.
-    taken: BTreeMap<CredentialKey, &'a Provider>,
+    taken: BTreeMap<CredentialKey, &'a Name>,
 }
 
 impl<'a> EnvironmentBuilder<'a> {
@@ -165,18 +185,24 @@ impl<'a> EnvironmentBuilder<'a> {
         );
         for credential in &attached.credentials {
             // A narrowed credential has a key of its own, and the profile knows only its `base`.
-            let mut variables: Vec<Variable> = credential
-                .names()
-                .into_iter()
-                .map(|key| (key.base(), attached.attachment.variable(key)))
-                .filter(|(_, name)| self.reserve_name(provider, name))
-                .map(|(key, name)| {
-                    let auth = profile
-                        .map(|profile| profile.auth(&key))
-                        .unwrap_or_default();
-                    variable(inputs.sandbox.id, credential, &name, &handle_bindings, auth)
-                })
-                .collect();
+            let mut variables = Vec::new();
+            for key in credential.names() {
+                let name = attached.attachment.variable(key);
+                if !self.reserve_name(provider, &name) {
+                    continue;
+                }
+                if let Some(input) = handle_input(credential, &name, &handle_bindings) {
+                    self.environment
+                        .handle_inputs
+                        .insert(name.to_string(), input);
+                }
+                variables.push(Variable {
+                    key: name.to_string(),
+                    identity: format!("{}:{name}", credential.id.provider),
+                    handle: None,
+                    auth: profile.map(|p| p.auth(&key.base())).unwrap_or_default(),
+                });
+            }
             variables.sort_by(|a, b| a.key.cmp(&b.key));
 
             let mut key_destinations = destinations.for_key(&credential.id.key);
@@ -221,18 +247,14 @@ impl<'a> EnvironmentBuilder<'a> {
     /// Points the vendor's SDKs at a provider's base URL, if they get their key from that provider.
     fn add_base_url(&mut self, profile: &Profile, provider: &'a Provider) {
         let mut key_names = profile.credentials.iter().flat_map(|c| &c.env_vars);
-        if !key_names.any(|name| {
-            self.taken
-                .get(name)
-                .is_some_and(|owner| owner.id == provider.id)
-        }) {
+        if !key_names.any(|name| self.taken.get(name) == Some(&&provider.name)) {
             return;
         }
 
         for (name, value) in profile.base_url_variables(&provider.config) {
             let key = CredentialKey::new(name).expect("the name is a valid variable");
             if let Entry::Vacant(free) = self.taken.entry(key) {
-                free.insert(provider);
+                free.insert(&provider.name);
                 self.environment.plain.push(Plain {
                     provider: provider.name.to_string(),
                     key: name.to_owned(),
@@ -248,9 +270,9 @@ impl<'a> EnvironmentBuilder<'a> {
         let cause = if is_reserved(key.as_str()) {
             "the name is reserved for placeholders".to_owned()
         } else if let Some(other) = self.taken.get(key) {
-            format!("provider {} already contains it", other.name)
+            format!("provider {other} already contains it")
         } else {
-            self.taken.insert(key.clone(), provider);
+            self.taken.insert(key.clone(), &provider.name);
             return true;
         };
         self.add_problem(provider, key.as_str(), cause);
@@ -287,36 +309,34 @@ pub fn base_url(provider: &Provider) -> Option<&str> {
     Some(url.trim_end_matches('/'))
 }
 
-fn variable(
-    sandbox: SandboxId,
-    credential: &Credential,
-    key: &CredentialKey,
-    bindings: &[Binding],
-    auth: Auth,
-) -> Variable {
-    let handle = handle(sandbox, credential, key, bindings);
-    Variable {
-        key: key.to_string(),
-        identity: match &handle {
-            Some(handle) => format!("refresh:{handle}"),
-            None => format!("{}:{key}", credential.id.provider),
-        },
-        handle,
-        auth,
-    }
+/// The name of a minted value in the placeholders of the sandbox with this id. It stays the same
+/// between mints, and changes with the configuration, the provider or the endpoints.
+pub fn handle(sandbox: &str, input: &[u8]) -> String {
+    let mut start = Vec::new();
+    push_part(&mut start, b"evermint-credential-handle-v1");
+    push_part(&mut start, sandbox.as_bytes());
+
+    let mut hash = Context::new(&SHA256);
+    hash.update(&start);
+    hash.update(input);
+    hex::encode(hash.finish())
 }
 
-/// The name of a minted value in placeholders. It stays the same between mints, and changes with
-/// the configuration, the sandbox, the provider or the endpoints. `None` for a static value.
+/// Each part has a length prefix, so that different inputs cannot give the same bytes.
+fn push_part(input: &mut Vec<u8>, part: &[u8]) {
+    input.extend((part.len() as u64).to_le_bytes());
+    input.extend(part);
+}
+
+/// What a [`handle`] depends on, besides the sandbox. `None` for a static value.
 ///
 /// For a connector, the configuration and the endpoints do not count, because a program gets its
 /// placeholder before the user's login.
-fn handle(
-    sandbox: SandboxId,
+fn handle_input(
     credential: &Credential,
     key: &CredentialKey,
     bindings: &[Binding],
-) -> Option<String> {
+) -> Option<Vec<u8>> {
     let refresh = credential.refresh.as_ref()?;
 
     // Only a connector's template and its connections have a `usage`. The epoch changes whenever
@@ -326,15 +346,8 @@ fn handle(
         (None, _) => (credential.id.provider, refresh.epoch.0, bindings),
     };
 
-    // Each part has a length prefix, so that different inputs cannot give the same bytes.
-    let mut hash = Context::new(&SHA256);
-    let mut part = |bytes: &[u8]| {
-        hash.update(&(bytes.len() as u64).to_le_bytes());
-        hash.update(bytes);
-    };
-
-    part(b"evermint-credential-handle-v1");
-    part(sandbox.to_string().as_bytes());
+    let mut input = Vec::new();
+    let mut part = |bytes: &[u8]| push_part(&mut input, bytes);
     part(provider.to_string().as_bytes());
     part(key.as_str().as_bytes());
     part(epoch.to_string().as_bytes());
@@ -359,5 +372,5 @@ fn handle(
         part(path.as_bytes());
     }
 
-    Some(hex::encode(hash.finish()))
+    Some(input)
 }

@@ -58,7 +58,7 @@ const METHODS: [&str; 17] = [
 ];
 
 /// A preset of allowed methods, as in OpenShell.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, strum::IntoStaticStr)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, strum::IntoStaticStr)]
 #[strum(serialize_all = "kebab-case")]
 pub enum AccessLevel {
     /// GET, HEAD and OPTIONS.
@@ -73,7 +73,7 @@ pub enum AccessLevel {
 }
 
 /// A pattern for HTTP requests: one allow or deny rule.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct RequestPattern {
     /// In upper case, or `*`.
     pub method: String,
@@ -86,7 +86,7 @@ pub struct RequestPattern {
 
 /// Allows a request that matches `access` or one of `allow`, and none of `deny`. Without `access`
 /// and `allow`, it allows all that is not denied.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[allow(missing_docs, reason = "the type describes them")]
 pub struct AccessRules {
     pub access: Option<AccessLevel>,
@@ -100,7 +100,7 @@ pub struct AccessRules {
 }
 
 /// A glob for the names of MCP tools.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, derive_more::Display)]
 #[serde(transparent)]
 pub struct ToolPattern(String);
 

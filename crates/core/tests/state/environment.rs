@@ -9,7 +9,7 @@ use evermint_core::command::{
     AssignShards, AttachProvider, Command, CreateProvider, CreateSandbox, DeleteRefresh,
     DetachProvider, RotateCredential, StaticValue, UpdateProvider,
 };
-use evermint_core::environment::{Environment, environment};
+use evermint_core::environment::{self, Environment, environment};
 use evermint_core::id::*;
 use evermint_core::profile::catalog::Catalog;
 use evermint_core::profile::{Category, ConfigKey, Discovery, Endpoint, Format, Profile};
@@ -120,7 +120,11 @@ fn catalog() -> Catalog {
 }
 
 fn environment_of(w: &World, id: SandboxId) -> Environment {
-    environment(&bundle::inputs(&w.state, id).unwrap(), &catalog())
+    environment(
+        &bundle::inputs(&w.state, id).unwrap(),
+        &BTreeMap::new(),
+        &catalog(),
+    )
 }
 
 /// Provider `p1` without a profile and `p2` with the profile `cloud`, both attached to the sandbox.
@@ -146,12 +150,9 @@ fn variables(environment: &Environment) -> Vec<(String, String, Option<String>, 
             let bindings = part.bindings.len();
             let each = part.variables.iter();
             each.map(move |v| {
-                (
-                    v.key.clone(),
-                    v.identity.clone(),
-                    v.handle.clone(),
-                    bindings,
-                )
+                let input = environment.handle_inputs.get(&v.key);
+                let handle = input.map(|input| environment::handle(&SANDBOX.to_string(), input));
+                (v.key.clone(), v.identity.clone(), handle, bindings)
             })
         })
         .collect()
@@ -173,7 +174,6 @@ fn an_environment_has_secret_and_plain_variables_with_their_places() {
     assert_eq!(shown[0].2, None);
     let handle = shown[1].2.clone().unwrap();
     assert_eq!(handle.len(), 64);
-    assert_eq!(shown[1].1, format!("refresh:{handle}"));
     let binding = &found.secrets[0].bindings[0];
     assert_eq!(
         (&*binding.host, binding.port, &*binding.path),
@@ -218,9 +218,11 @@ fn a_handle_stays_while_values_are_minted_and_changes_with_everything_else() {
     another("a reconfiguration", handle(&w));
     w.done(set_config(1, "base_url", "https://api.crm.example/v3"));
     another("another endpoint", handle(&w));
-    w.done(sandbox(SandboxId(2), &[1]));
-    let other = variables(&environment_of(&w, SandboxId(2)));
-    another("another sandbox", other[1].2.clone());
+    let input = &environment_of(&w, SANDBOX).handle_inputs["TOKEN"];
+    another(
+        "another sandbox",
+        Some(environment::handle(&SandboxId(2).to_string(), input)),
+    );
     w.done(Command::DeleteRefresh(DeleteRefresh {
         credential: token(),
     }));

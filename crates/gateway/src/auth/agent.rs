@@ -6,8 +6,10 @@
 use axum::http::HeaderMap;
 use evermint_core::provider::SANDBOX_SECRET_PREFIX;
 use evermint_core::secret::Secret;
+use evermint_core::state::State;
+use evermint_core::time::UnixMs;
 use evermint_proto::reason::Reason;
-use evermint_seal::sandbox_secret;
+use evermint_seal::{Keyring, sandbox_secret};
 use tonic::Code;
 
 use crate::auth::authenticate::{Authenticator, Credentials};
@@ -15,7 +17,7 @@ use crate::auth::caller::Caller;
 use crate::auth::client::ClientLogin;
 use crate::auth::client_session::ClientSession;
 use crate::auth::identity::workload::Wanted;
-use crate::auth::sandbox_token::{self, SandboxClaims};
+use crate::auth::sandbox_token::{self, SandboxClaims, TokenError};
 use crate::error::{self, Error};
 
 /// The header with the agent's client id.
@@ -29,6 +31,49 @@ impl Credentials {
         self.bearer()
             .filter(|token| token.starts_with(SANDBOX_SECRET_PREFIX.as_bytes()))
     }
+}
+
+/// Why the secret of a sandbox gives no access.
+pub(crate) struct RefusedSecret {
+    pub(crate) error: Error,
+    /// Whether a newer state would refuse it too.
+    pub(crate) is_final: bool,
+}
+
+/// Checks a sandbox's secret that `agent` has shown.
+///
+/// # Errors
+/// `INTERNAL` if this replica cannot check any secret.
+pub(crate) fn check_secret(
+    keyring: &Keyring,
+    state: &State,
+    now: UnixMs,
+    secret: &[u8],
+    agent: Option<&ClientSession>,
+) -> Result<Result<SandboxClaims, RefusedSecret>, Error> {
+    let refused = |error, is_final| Ok(Err(RefusedSecret { error, is_final }));
+
+    let salt = state.meta.secret_salt;
+    let verified = keyring
+        .follow(state)
+        .and_then(|()| sandbox_secret::verify(keyring, salt, secret))
+        .map_err(|_| error::internal("this replica has no data key to check the secret"))?;
+    let Some((id, epoch)) = verified else {
+        return refused(
+            error::unauthenticated("this is not the secret of any sandbox"),
+            false,
+        );
+    };
+
+    let claims = SandboxClaims::from_secret(id, epoch, salt, agent);
+    if let Err(why) = claims.check(state, now) {
+        return refused(why.into(), why == TokenError::Revoked);
+    }
+    if agent.is_some_and(|agent| agent.workspace != state.sandboxes[&id].workspace) {
+        let error = error::unauthenticated("the sandbox is not in the workspace of this agent");
+        return refused(error, true);
+    }
+    Ok(Ok(claims))
 }
 
 impl Authenticator {
@@ -49,26 +94,18 @@ impl Authenticator {
             return Err(error::invalid_field("authorization", "has an empty secret"));
         }
 
-        let mut claims = self.verify_secret(secret, agent.as_ref())?;
-        if claims.is_none() {
-            // Its salt may be newer than this replica's state.
+        let check = || {
+            let (state, now) = (self.replica.latest(), self.replica.now());
+            check_secret(&self.keyring, &state, now, secret, agent.as_ref())
+        };
+        let mut checked = check()?;
+        if checked.as_ref().is_err_and(|refused| !refused.is_final) {
             self.replica.catch_up().await?;
-            claims = self.verify_secret(secret, agent.as_ref())?;
+            checked = check()?;
         }
-        let claims = claims
-            .ok_or_else(|| error::unauthenticated("this is not the secret of any sandbox"))?;
-        let caller = self.check_sandbox(claims).await?;
-        let state = self.replica.latest();
-        let workspace = state
-            .sandboxes
-            .get(&claims.sandbox)
-            .map(|sandbox| &sandbox.workspace);
-        if agent.is_some_and(|agent| Some(&agent.workspace) != workspace) {
-            return Err(error::unauthenticated(
-                "the sandbox is not in the workspace of this agent",
-            ));
-        }
-        Ok(caller)
+        checked
+            .map(Caller::Sandbox)
+            .map_err(|refused| refused.error)
     }
 
     /// Identifies an agent that calls on its own behalf. Any other caller is identified as usual,
@@ -83,22 +120,6 @@ impl Authenticator {
         }
         let agent = self.authenticate_agent(connection, headers).await?;
         Ok(agent.map_or(Caller::Anyone, Caller::Client))
-    }
-
-    fn verify_secret(
-        &self,
-        secret: &[u8],
-        agent: Option<&ClientSession>,
-    ) -> Result<Option<SandboxClaims>, Error> {
-        let state = self.replica.latest();
-        let salt = state.meta.secret_salt;
-        let verified = self
-            .keyring
-            .follow(&state)
-            .and_then(|()| sandbox_secret::verify(&self.keyring, salt, secret));
-        let verified = verified
-            .map_err(|_| error::internal("this replica has no data key to check the secret"))?;
-        Ok(verified.map(|(id, epoch)| SandboxClaims::from_secret(id, epoch, salt, agent)))
     }
 
     /// Checks the agent's own credentials. `None` if it sent none and the replica has no

@@ -160,15 +160,7 @@ impl Caller {
                 let now = view.now();
                 claims.check(&state, now)?;
                 match claims.agent {
-                    Some((client, proof)) => match proof.remaining(client, view) {
-                        // Only one secret of the agent was retired. A revocation would end the
-                        // sandbox's access, whereas an expiry makes the agent reconnect with its
-                        // current secret.
-                        Err(TokenError::Revoked) if state.clients.contains_key(&client) => {
-                            Some(Duration::ZERO)
-                        }
-                        remaining => remaining?,
-                    },
+                    Some((client, proof)) => proof.remaining_for_agent(client, view)?,
                     None => Some(claims.remaining(&state, now)),
                 }
             }
@@ -187,6 +179,9 @@ impl Caller {
                     Some(identified) => Some(person::remaining(identified, view)?),
                     None => operator.expires_at.map(|end| end.since(view.wall())),
                 }
+            }
+            Self::Client(client) if client.config.agent => {
+                client.proof.remaining_for_agent(client.id, view)?
             }
             Self::Client(client) => client.proof.remaining(client.id, view)?,
             Self::Anyone => None,

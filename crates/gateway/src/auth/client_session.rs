@@ -69,6 +69,22 @@ impl ClientSession {
 }
 
 impl Proof {
+    /// Like [`remaining`](Self::remaining), but a retired secret counts as expired. A revocation would
+    /// end the access of the agent's sandboxes, whereas an expiry makes it reconnect with its current
+    /// secret.
+    pub(super) fn remaining_for_agent(
+        self,
+        client: ClientId,
+        view: &dyn StateView,
+    ) -> Result<Option<Duration>, TokenError> {
+        match self.remaining(client, view) {
+            Err(TokenError::Revoked) if view.state().clients.contains_key(&client) => {
+                Ok(Some(Duration::ZERO))
+            }
+            remaining => remaining,
+        }
+    }
+
     /// The time until the client or this proof expires, or `None` if neither does.
     ///
     /// # Errors

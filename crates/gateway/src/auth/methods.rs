@@ -103,6 +103,7 @@ pub const METHODS: &[MethodPolicy] = &[
     row("/evermint.v1.Bundles/GetBundle", SandboxOr(Runner), "sandbox:write", RoleScope::Sandbox),
     row("/evermint.v1.Bundles/WatchBundle", SandboxOr(Runner), "sandbox:write", RoleScope::Sandbox),
     row("/evermint.v1.Bundles/ReportToken", SandboxOr(Runner), "sandbox:write", RoleScope::Sandbox),
+    row("/evermint.v1.Subscriptions/Follow", Agent, "", Anywhere),
 
     row("/evermint.v1.Calls/ReportCalls", SandboxOr(Runner), "sandbox:write", RoleScope::Sandbox),
     row("/evermint.v1.Calls/CheckIn", Agent, "", Anywhere),

@@ -15,6 +15,9 @@ pub use crate::auth::methods::METHODS;
 use crate::auth::roles::{Role, RoleTarget};
 use crate::error::{self, Error};
 
+/// The stream of a shared agent. It checks the limits of its messages and the agent's login itself.
+pub(crate) const FOLLOW_PATH: &str = "/evermint.v1.Subscriptions/Follow";
+
 /// The callers that a method allows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AllowedCallers {

@@ -181,9 +181,7 @@ fn guard_newer_checks(policy: v1::AccessPolicy) -> v1::AccessPolicy {
 /// Withholds tokens from readers that would ignore the sandbox's allowed hosts, or the way to a
 /// route's gateway.
 pub(super) fn withhold_from_older_agents(bundle: &mut v1::Bundle, inputs: &Inputs) {
-    let hosts = inputs.sandbox.allowed_hosts.iter();
-    bundle.allowed_hosts = hosts.map(ToString::to_string).collect();
-    let limits_hosts = !bundle.allowed_hosts.is_empty();
+    let limits_hosts = !inputs.sandbox.allowed_hosts.is_empty();
     let withheld = |cause: &str| {
         Some(v1::Unavailable {
             verdict: v1::Verdict::Unspecified.into(),

@@ -6,14 +6,16 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
+use evermint_assembly::assemble;
 use evermint_core::attachment::Attachment;
 use evermint_core::bundle::{AttachedInput, Inputs, RouteInput};
 use evermint_core::connector::{LOGIN_SCOPE, MissingGrant};
 use evermint_core::credential::{Credential, Verdict};
-use evermint_core::environment::{Environment, Problem, SecretPart, environment};
-use evermint_core::id::{CredentialId, CredentialKey, Position};
+use evermint_core::environment::{Environment, SecretPart, environment};
+use evermint_core::id::{CredentialId, CredentialKey, Name, Position};
 use evermint_core::network::IpNetwork;
 use evermint_core::profile::catalog::Catalog;
 use evermint_core::profile::login::setting;
@@ -26,7 +28,6 @@ use evermint_failpoint::{Defect, has_defect};
 use evermint_proto::v1;
 use evermint_seal::{Context, Keyring, report_key};
 use prost::Message as _;
-use xxhash_rust::xxh3::xxh3_64;
 use zeroize::{Zeroize as _, Zeroizing};
 
 use crate::bundle::{access, encode, service};
@@ -48,19 +49,21 @@ pub(crate) struct EncodedBundle {
     pub(crate) ends: Vec<(v1::CredentialRef, UnixMs)>,
     /// Whether one of its credentials has no token to serve.
     pub(crate) lacks_token: bool,
-    /// Values that could not be decrypted, and why.
-    failures: Vec<(CredentialId, String)>,
+    pub(crate) failures: Failures,
 }
 
-impl EncodedBundle {
-    /// Whether all values could be decrypted. If not, the next read tries again.
-    pub(crate) fn is_complete(&self) -> bool {
-        self.failures.is_empty()
+/// Values that could not be decrypted, and why.
+#[derive(Clone, Default)]
+pub(crate) struct Failures(Vec<(CredentialId, String)>);
+
+impl Failures {
+    /// If there are any, the next read tries again.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
     }
 
-    /// Logs the values that could not be decrypted.
-    pub(crate) fn log_failures(&self) {
-        for (credential, error) in &self.failures {
+    pub(crate) fn log(&self) {
+        for (credential, error) in &self.0 {
             tracing::error!({ names::CREDENTIAL } = %credential, error, "cannot decrypt a value");
         }
     }
@@ -88,6 +91,11 @@ impl Fingerprint {
             generation: inputs.generation,
             not_served: reasons.map(|(_, why)| why).collect(),
         }
+    }
+
+    /// Whether one of the credentials has no token to serve.
+    pub(super) fn lacks_token(&self) -> bool {
+        self.not_served.iter().any(Option::is_some)
     }
 }
 
@@ -223,70 +231,122 @@ fn may_be_logged_in_again(credential: &Credential, now: UnixMs) -> bool {
 /// The decrypted outputs of a credential, or the reason why there are none.
 type Opened = Result<BTreeMap<CredentialKey, String>, NotServed>;
 
-/// Builds the bundle at `now`.
-pub(crate) fn build(
-    inputs: &Inputs,
-    catalog: &Catalog,
-    keyring: &Keyring,
-    http_networks: &[IpNetwork],
-    now: UnixMs,
-) -> EncodedBundle {
-    let mut failures = Vec::new();
-    let opened = open_all(inputs, catalog, keyring, now, &mut failures);
+/// What builds bundles, besides the state.
+#[derive(Clone)]
+pub(crate) struct Tools {
+    pub(crate) keyring: Arc<Keyring>,
+    pub(crate) catalog: Arc<Catalog>,
+    /// The networks in which routes may use plain HTTP.
+    pub(crate) http_networks: Vec<IpNetwork>,
+}
 
-    let environment = environment(inputs, catalog);
-    let assembler = Assembler {
-        inputs,
-        catalog,
-        environment: &environment,
-        http_networks,
-        now,
-    };
+/// What the providers of some inputs contribute to a bundle.
+pub(super) struct Part {
+    /// Has live tokens, so [`wipe`] it after use.
+    pub(super) message: v1::BundlePart,
+    /// The variables that they have got.
+    pub(super) names: Vec<CredentialKey>,
+    pub(super) failures: Failures,
+}
 
-    // The revisions are hashes of a copy in which each value is replaced by the position of the
-    // command that set it. They therefore change with a value, but reveal nothing about it.
-    let mut public =
-        assembler.bundle(|credential| masked(credential, opened[&credential.id].clone()));
-    // Earlier releases do not have these names, and have to arrive at the same revision.
-    for credential in &mut public.credentials {
-        credential.secret_variables.clear();
+impl Tools {
+    /// Builds the bundle at `now`, with one part for all providers.
+    pub(crate) fn bundle(&self, inputs: &Inputs, now: UnixMs) -> EncodedBundle {
+        let part = self.part(inputs, &BTreeMap::new(), now);
+        let bundle = assemble(self.head(&inputs.sandbox), [part.message]);
+
+        let encoded = EncodedBundle {
+            bytes: Bytes::from_owner(Zeroizing::new(bundle.encode_to_vec())),
+            generation: inputs.generation,
+            revision: bundle.revision.clone(),
+            next_expiry: inputs.next_expiry(now),
+            ends: expiries(&bundle),
+            lacks_token: inputs
+                .credentials()
+                .any(|c| why_not_served(c, &inputs.sandbox, now).is_some()),
+            failures: part.failures,
+        };
+        wipe(bundle);
+        encoded
     }
-    let revision = format!("{:016x}", xxh3_64(&public.encode_to_vec()));
-    let environment_revision = environment_revision(public);
 
-    let mut bundle = assembler.bundle(|credential| opened[&credential.id].clone());
-    bundle.generation = inputs.generation.0;
-    bundle.revision.clone_from(&revision);
-    bundle.environment_revision = environment_revision;
-    // The user never changes, so it is left out of the revision, which has to be the same in every
-    // release.
-    if let Some(user) = &inputs.sandbox.user {
-        bundle.user = user.to_string();
+    /// The fields of a bundle that belong to the sandbox itself.
+    pub(super) fn head(&self, sandbox: &Sandbox) -> v1::Bundle {
+        let hosts = sandbox.allowed_hosts.iter();
+        v1::Bundle {
+            generation: sandbox.touched.0,
+            sandbox: sandbox.id.to_string(),
+            sandbox_name: sandbox.name.to_string(),
+            expires_at_ms: sandbox.expires_at.map(|expiry| expiry.0),
+            allowed_hosts: hosts.map(ToString::to_string).collect(),
+            user: sandbox.user.as_ref().map_or_default(ToString::to_string),
+            // Without a data key, no agent gets this bundle, because its secret cannot be checked.
+            report_key: report_key::derive(&self.keyring, sandbox).unwrap_or_default(),
+            ..v1::Bundle::default()
+        }
     }
-    // Likewise, earlier releases do not have these fields in their revision.
-    let defaults = environment.plain.iter().filter(|plain| plain.is_default);
-    bundle.default_variables = defaults.map(|plain| plain.key.clone()).collect();
-    describe_logins(&mut bundle, &environment);
-    service::describe_types(&mut bundle, inputs, catalog);
-    for (encoded, part) in bundle.credentials.iter_mut().zip(&environment.secrets) {
-        encoded.local_gateway = part.local_gateway.as_ref().map(encode::binding);
-    }
-    // Without a data key, no agent gets this bundle, because its secret cannot be checked.
-    bundle.report_key = report_key::derive(keyring, &inputs.sandbox).unwrap_or_default();
 
-    let encoded = EncodedBundle {
-        bytes: Bytes::from_owner(Zeroizing::new(bundle.encode_to_vec())),
-        generation: inputs.generation,
-        revision,
-        next_expiry: inputs.next_expiry(now),
-        ends: expiries(&bundle),
-        lacks_token: inputs
-            .credentials()
-            .any(|c| why_not_served(c, &inputs.sandbox, now).is_some()),
-        failures,
-    };
-    wipe(bundle, opened);
-    encoded
+    /// Builds a part at `now`. `lost` is as in [`environment`].
+    pub(super) fn part(
+        &self,
+        inputs: &Inputs,
+        lost: &BTreeMap<CredentialKey, Name>,
+        now: UnixMs,
+    ) -> Part {
+        let catalog = &*self.catalog;
+        let mut failures = Failures::default();
+        let opened = open_all(inputs, catalog, &self.keyring, now, &mut failures);
+
+        let environment = environment(inputs, lost, catalog);
+        let encoder = Encoder {
+            inputs,
+            catalog,
+            environment: &environment,
+            http_networks: &self.http_networks,
+            now,
+        };
+
+        // The revisions are hashes of a copy in which each value is replaced by the position of the
+        // command that set it. They therefore change with a value, but reveal nothing about it.
+        let mut hashed =
+            encoder.bundle(|credential| masked(credential, opened[&credential.id].clone()));
+        let mut content = encoder.bundle(|credential| opened[&credential.id].clone());
+        let route_problems = encoder.route_problems();
+        for mut value in opened
+            .into_values()
+            .flatten()
+            .flat_map(BTreeMap::into_values)
+        {
+            value.zeroize();
+        }
+
+        // The revisions have to be the same in every release, so these fields are not hashed.
+        for credential in &mut hashed.credentials {
+            credential.secret_variables.clear();
+        }
+        content.generation = inputs.generation.0;
+        let defaults = environment.plain.iter().filter(|plain| plain.is_default);
+        content.default_variables = defaults.map(|plain| plain.key.clone()).collect();
+        describe_logins(&mut content, &environment);
+        service::describe_types(&mut content, inputs, catalog);
+        for (encoded, part) in content.credentials.iter_mut().zip(&environment.secrets) {
+            encoded.local_gateway = part.local_gateway.as_ref().map(encode::binding);
+        }
+
+        let handle_inputs = environment.handle_inputs.into_iter();
+        Part {
+            message: v1::BundlePart {
+                content: Some(content),
+                hashed: Some(hashed),
+                route_problems,
+                handle_inputs: handle_inputs
+                    .map(|(key, input)| (key, input.into()))
+                    .collect(),
+            },
+            names: environment.names,
+            failures,
+        }
+    }
 }
 
 /// Marks each login, and gives it the scopes of its grant if its mints request none. These fields
@@ -322,7 +382,7 @@ fn open_all(
     catalog: &Catalog,
     keyring: &Keyring,
     now: UnixMs,
-    failures: &mut Vec<(CredentialId, String)>,
+    failures: &mut Failures,
 ) -> BTreeMap<CredentialId, Opened> {
     let mut opened: BTreeMap<CredentialId, Opened> = BTreeMap::new();
     for (credential, why_not) in with_reasons(inputs, catalog, now) {
@@ -331,7 +391,7 @@ fn open_all(
                 return Err(why);
             }
             open(credential, keyring).map_err(|error| {
-                failures.push((credential.id.clone(), error.to_string()));
+                failures.0.push((credential.id.clone(), error.to_string()));
                 UNDECRYPTABLE
             })
         });
@@ -350,7 +410,7 @@ fn masked(credential: &Credential, mut outputs: Opened) -> Opened {
 }
 
 /// Overwrites the plain values in memory.
-fn wipe(bundle: v1::Bundle, opened: BTreeMap<CredentialId, Opened>) {
+pub(super) fn wipe(bundle: v1::Bundle) {
     let routes = bundle
         .routes
         .into_iter()
@@ -361,21 +421,9 @@ fn wipe(bundle: v1::Bundle, opened: BTreeMap<CredentialId, Opened>) {
         .filter_map(|c| c.token.or(c.restricted_token).or(c.confined_token));
 
     let sent = routes.chain(credentials).map(|token| token.values);
-    let sent = sent.flat_map(|values| values.into_values());
-    let opened = opened.into_values().flatten();
-    for value in sent.chain(opened.flat_map(BTreeMap::into_values)) {
-        drop(Zeroizing::new(value));
+    for mut value in sent.flat_map(BTreeMap::into_values) {
+        value.zeroize();
     }
-}
-
-/// A hash of the environment. Never 0, which means "none".
-fn environment_revision(mut public: v1::Bundle) -> u64 {
-    public.routes.clear();
-    public.problems.clear();
-    public.api_rules.clear();
-    public.logins.clear();
-    public.refused_keys.clear();
-    xxh3_64(&public.encode_to_vec()).max(1)
 }
 
 /// The reason for a value that cannot be decrypted.
@@ -410,7 +458,7 @@ fn open(
 }
 
 /// Everything besides the secret values that goes into the bundle message.
-struct Assembler<'a> {
+struct Encoder<'a> {
     inputs: &'a Inputs,
     catalog: &'a Catalog,
     environment: &'a Environment,
@@ -418,49 +466,57 @@ struct Assembler<'a> {
     now: UnixMs,
 }
 
-impl Assembler<'_> {
-    /// Assembles the message, without its generation and revisions.
+impl Encoder<'_> {
+    /// Encodes the fields that the revisions are hashes of.
     fn bundle(&self, outputs_of: impl Fn(&Credential) -> Opened) -> v1::Bundle {
-        let mut problems = self.environment.problems.clone();
-        let routes = self
-            .inputs
-            .routes
-            .iter()
-            .map(|input| self.route(input, &outputs_of, &mut problems))
-            .collect();
+        let routes = self.inputs.routes.iter();
+        let routes = routes.map(|input| self.route(input, &outputs_of)).collect();
         let credentials = self
             .environment
             .secrets
             .iter()
             .map(|part| self.credential(part, outputs_of(&part.credential)));
 
-        let sandbox = &self.inputs.sandbox;
         let mut bundle = v1::Bundle {
             logins: self.required_logins(),
             api_rules: self.api_rules(),
             refused_keys: self.refused_keys(),
-            sandbox: sandbox.id.to_string(),
-            sandbox_name: sandbox.name.to_string(),
-            expires_at_ms: sandbox.expires_at.map(|expiry| expiry.0),
             routes,
             credentials: credentials.collect(),
             plain: self.environment.plain.iter().map(encode::plain).collect(),
-            problems: problems.iter().map(encode::problem).collect(),
+            problems: self
+                .environment
+                .problems
+                .iter()
+                .map(encode::problem)
+                .collect(),
             ..Default::default()
         };
 
-        service::arrange_github_endpoints(&mut bundle.credentials);
         access::add(&mut bundle, self.inputs, self.catalog);
         access::withhold_from_older_agents(&mut bundle, self.inputs);
         bundle
     }
 
-    /// Encodes a route. A route without an upstream is still served, and is reported in `problems`.
+    /// The routes without an upstream, which are still served.
+    fn route_problems(&self) -> BTreeMap<String, v1::Problem> {
+        let problem = |input: &RouteInput| {
+            let name = &input.route.name;
+            let error = self.environment.upstreams[name].as_ref().err()?;
+            let problem = v1::Problem {
+                provider: input.provider.name.to_string(),
+                key: String::new(),
+                cause: format!("route {name} has no upstream: {error}"),
+            };
+            Some((name.to_string(), problem))
+        };
+        self.inputs.routes.iter().filter_map(problem).collect()
+    }
+
     fn route(
         &self,
         input: &RouteInput,
         outputs_of: &impl Fn(&Credential) -> Opened,
-        problems: &mut Vec<Problem>,
     ) -> v1::ResolvedRoute {
         let token = match input.credential.as_deref() {
             Some(credential) => outputs_of(credential)
@@ -470,14 +526,7 @@ impl Assembler<'_> {
 
         let upstream = self.environment.upstreams[&input.route.name]
             .clone()
-            .unwrap_or_else(|error| {
-                problems.push(Problem {
-                    provider: input.provider.name.to_string(),
-                    key: String::new(),
-                    cause: format!("route {} has no upstream: {error}", input.route.name),
-                });
-                empty_upstream(input)
-            });
+            .unwrap_or_else(|_| empty_upstream(input));
 
         v1::ResolvedRoute {
             unavailable: token.as_ref().err().map(unavailable),

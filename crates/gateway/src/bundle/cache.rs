@@ -22,7 +22,7 @@ use futures::StreamExt as _;
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
-use crate::bundle::build::{EncodedBundle, Fingerprint, build};
+use crate::bundle::build::{EncodedBundle, Fingerprint, Tools};
 use crate::bundle::index::{Attributes, BundleIndex};
 
 /// Maximum number of changes that are handled together.
@@ -33,18 +33,15 @@ const YIELD_EVERY: usize = 64;
 
 /// How far the clock may seem to go back before that counts as a clock change. Threads read it at
 /// slightly different moments.
-const CLOCK_TOLERANCE: Duration = Duration::from_secs(1);
+pub(super) const CLOCK_TOLERANCE: Duration = Duration::from_secs(1);
 
 /// The bundles of one replica.
 pub(crate) struct BundleCache {
     view: Arc<dyn StateView>,
-    keyring: Arc<Keyring>,
-    catalog: Arc<Catalog>,
-    /// The networks in which routes may use plain HTTP.
-    http_networks: Vec<IpNetwork>,
+    pub(crate) tools: Tools,
     entries: RwLock<BTreeMap<SandboxId, Arc<CacheEntry>>>,
     /// Lock it only after `entries` and an entry's `built`.
-    index: Mutex<BundleIndex>,
+    index: Mutex<BundleIndex<SandboxId>>,
     /// Notified when a bundle is added, so that the timer includes its expiry.
     added: Notify,
 }
@@ -80,16 +77,8 @@ impl BuiltBundle {
     }
 
     fn attributes(&self) -> Attributes {
-        let mut providers = self.inputs.sandbox.providers.clone();
-        let connections = self.inputs.credentials().filter(|c| c.is_connection());
-        providers.extend(connections.map(|credential| credential.id.provider));
-        Attributes {
-            providers,
-            next_expiry: self
-                .encoded
-                .as_ref()
-                .and_then(|encoded| encoded.next_expiry),
-        }
+        let next_expiry = self.encoded.as_ref().and_then(|e| e.next_expiry);
+        Attributes::new(&self.inputs, next_expiry)
     }
 }
 
@@ -123,11 +112,13 @@ impl BundleCache {
     ) -> Arc<Self> {
         let bundles = Self {
             view,
-            keyring,
-            catalog,
-            http_networks,
+            tools: Tools {
+                keyring,
+                catalog,
+                http_networks,
+            },
             entries: RwLock::default(),
-            index: Mutex::default(),
+            index: Mutex::new(BundleIndex::new(SandboxId(0))),
             added: Notify::new(),
         };
         bundles.load_keys(&bundles.view.state());
@@ -263,7 +254,9 @@ impl BundleCache {
         let now = self.view.now();
         let mut built = entry.lock();
         let encoded = Arc::clone(built.encoded.as_ref()?);
-        if built.checked >= state.meta.position && encoded.is_complete() && !built.is_outdated(now)
+        if built.checked >= state.meta.position
+            && encoded.failures.is_empty()
+            && !built.is_outdated(now)
         {
             return Some(encoded);
         }
@@ -287,24 +280,18 @@ impl BundleCache {
         }
 
         built.built_at = now;
-        let fingerprint = Fingerprint::from_inputs(&built.inputs, &self.catalog, now);
-        if fingerprint == built.fingerprint && encoded.is_complete() {
+        let fingerprint = Fingerprint::from_inputs(&built.inputs, &self.tools.catalog, now);
+        if fingerprint == built.fingerprint && encoded.failures.is_empty() {
             return Some(encoded);
         }
 
         built.fingerprint = fingerprint;
         self.load_keys(&state);
-        let newer = Arc::new(build(
-            &built.inputs,
-            &self.catalog,
-            &self.keyring,
-            &self.http_networks,
-            now,
-        ));
+        let newer = Arc::new(self.tools.bundle(&built.inputs, now));
         built.encoded = Some(Arc::clone(&newer));
         self.update_index(entry, &built);
         if (newer.generation, &newer.revision) != (encoded.generation, &encoded.revision) {
-            newer.log_failures();
+            newer.failures.log();
             entry.newest.send_replace(Some(Arc::clone(&newer)));
         }
         Some(newer)
@@ -316,18 +303,12 @@ impl BundleCache {
         self.load_keys(&state);
         let now = self.view.now();
         let inputs = bundle::inputs(&state, id)?;
-        let encoded = Arc::new(build(
-            &inputs,
-            &self.catalog,
-            &self.keyring,
-            &self.http_networks,
-            now,
-        ));
-        encoded.log_failures();
+        let encoded = Arc::new(self.tools.bundle(&inputs, now));
+        encoded.failures.log();
         let built = BuiltBundle {
             checked: state.meta.position,
             built_at: now,
-            fingerprint: Fingerprint::from_inputs(&inputs, &self.catalog, now),
+            fingerprint: Fingerprint::from_inputs(&inputs, &self.tools.catalog, now),
             inputs,
             encoded: Some(Arc::clone(&encoded)),
         };
@@ -359,7 +340,7 @@ impl BundleCache {
         known.cloned().collect()
     }
 
-    fn index(&self) -> MutexGuard<'_, BundleIndex> {
+    fn index(&self) -> MutexGuard<'_, BundleIndex<SandboxId>> {
         self.index.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -382,7 +363,7 @@ impl BundleCache {
 
     /// Loads new data keys of `state` into the keyring. Cheap if there are none.
     pub(crate) fn load_keys(&self, state: &State) {
-        if let Err(error) = self.keyring.follow(state) {
+        if let Err(error) = self.tools.keyring.follow(state) {
             tracing::error!(%error, "cannot load a data key");
         }
     }

@@ -1,16 +1,18 @@
-//! Finds the cached bundles that a change or an expiry affects, without scanning all bundles.
+//! Finds the bundles or parts that a change or an expiry affects, without scanning all of them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use evermint_core::id::{ProviderId, SandboxId};
+use evermint_core::bundle::Inputs;
+use evermint_core::id::ProviderId;
 use evermint_core::time::UnixMs;
 
-/// The cached bundles by provider and by expiry. May contain sandboxes whose bundle was removed.
-#[derive(Debug, Default)]
-pub(crate) struct BundleIndex {
-    by_sandbox: BTreeMap<SandboxId, Attributes>,
-    by_provider: BTreeSet<(ProviderId, SandboxId)>,
-    by_expiry: BTreeSet<(UnixMs, SandboxId)>,
+/// Ids by provider and by expiry.
+#[derive(Debug)]
+pub(crate) struct BundleIndex<Id> {
+    least: Id,
+    by_id: BTreeMap<Id, Attributes>,
+    by_provider: BTreeSet<(ProviderId, Id)>,
+    by_expiry: BTreeSet<(UnixMs, Id)>,
 }
 
 /// The attributes of a bundle by which it is found.
@@ -22,10 +24,32 @@ pub(crate) struct Attributes {
     pub(crate) next_expiry: Option<UnixMs>,
 }
 
-impl BundleIndex {
+impl Attributes {
+    pub(crate) fn new(inputs: &Inputs, next_expiry: Option<UnixMs>) -> Self {
+        let mut providers = inputs.sandbox.providers.clone();
+        let connections = inputs.credentials().filter(|c| c.is_connection());
+        providers.extend(connections.map(|credential| credential.id.provider));
+        Self {
+            providers,
+            next_expiry,
+        }
+    }
+}
+
+impl<Id: Copy + Ord> BundleIndex<Id> {
+    /// An empty index. No id is less than `least`.
+    pub(crate) fn new(least: Id) -> Self {
+        Self {
+            least,
+            by_id: BTreeMap::new(),
+            by_provider: BTreeSet::new(),
+            by_expiry: BTreeSet::new(),
+        }
+    }
+
     /// Adds a bundle, or updates it.
-    pub(crate) fn set(&mut self, id: SandboxId, attributes: Attributes) {
-        if self.by_sandbox.get(&id) == Some(&attributes) {
+    pub(crate) fn set(&mut self, id: Id, attributes: Attributes) {
+        if self.by_id.get(&id) == Some(&attributes) {
             return;
         }
         self.remove(id);
@@ -34,11 +58,11 @@ impl BundleIndex {
             .extend(providers.map(|provider| (*provider, id)));
         self.by_expiry
             .extend(attributes.next_expiry.map(|end| (end, id)));
-        self.by_sandbox.insert(id, attributes);
+        self.by_id.insert(id, attributes);
     }
 
-    pub(crate) fn remove(&mut self, id: SandboxId) {
-        let Some(old) = self.by_sandbox.remove(&id) else {
+    pub(crate) fn remove(&mut self, id: Id) {
+        let Some(old) = self.by_id.remove(&id) else {
             return;
         };
         for provider in old.providers {
@@ -49,16 +73,15 @@ impl BundleIndex {
         }
     }
 
-    /// The sandboxes with this provider.
-    pub(crate) fn with_provider(&self, id: ProviderId) -> impl Iterator<Item = SandboxId> {
-        let all = (id, SandboxId(0))..=(id, SandboxId(u128::MAX));
-        self.by_provider.range(all).map(|(_, sandbox)| *sandbox)
+    pub(crate) fn with_provider(&self, provider: ProviderId) -> impl Iterator<Item = Id> {
+        let from = self.by_provider.range((provider, self.least)..);
+        from.map_while(move |(other, id)| (*other == provider).then_some(*id))
     }
 
-    /// The sandboxes with a value that has expired at `now`.
-    pub(crate) fn expired(&self, now: UnixMs) -> Vec<SandboxId> {
-        let expired = self.by_expiry.range(..=(now, SandboxId(u128::MAX)));
-        expired.map(|(_, sandbox)| *sandbox).collect()
+    /// Those with a value that has expired at `now`.
+    pub(crate) fn expired(&self, now: UnixMs) -> Vec<Id> {
+        let expired = self.by_expiry.iter().take_while(|(end, _)| *end <= now);
+        expired.map(|(_, id)| *id).collect()
     }
 
     /// When the next value expires.
@@ -69,16 +92,18 @@ impl BundleIndex {
 
 #[cfg(test)]
 mod tests {
+    use evermint_core::id::SandboxId;
+
     use super::*;
 
     #[test]
     fn a_bundle_is_found_by_its_newest_attributes() {
-        let mut index = BundleIndex::default();
+        let mut index = BundleIndex::new(SandboxId(0));
         let attributes = |providers: &[u128], end: Option<u64>| Attributes {
             providers: providers.iter().copied().map(ProviderId).collect(),
             next_expiry: end.map(UnixMs),
         };
-        let with = |index: &BundleIndex, provider| -> Vec<u128> {
+        let with = |index: &BundleIndex<SandboxId>, provider| -> Vec<u128> {
             let found = index.with_provider(ProviderId(provider));
             found.map(|sandbox| sandbox.0).collect()
         };

@@ -4,6 +4,8 @@ pub(crate) mod access;
 pub(crate) mod build;
 pub(crate) mod cache;
 pub(crate) mod encode;
+pub(crate) mod feed;
 pub(crate) mod index;
+mod part_key;
 pub(crate) mod read_index;
 mod service;

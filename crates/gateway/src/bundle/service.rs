@@ -15,8 +15,6 @@ use evermint_proto::v1;
 /// for that.
 const GITHUB_REPLICATION: Duration = Duration::from_secs(5);
 
-const GITHUB_MCP_HOST: &str = "api.githubcopilot.com";
-
 /// The id of the profile whose variables belong to no particular service.
 const GENERIC_PROFILE: &str = "generic-oauth2";
 
@@ -70,29 +68,6 @@ pub(super) fn service_fields(
         aliases,
         known_at_ms: replicated.map(|value| (value.issued_at + GITHUB_REPLICATION).0),
         ..v1::BundleCredential::default()
-    }
-}
-
-/// To choose among several GitHub tokens, agents before 0.1.7 take the first endpoint outside of
-/// github.com for an Enterprise Server. This keeps that true.
-pub(super) fn arrange_github_endpoints(credentials: &mut [v1::BundleCredential]) {
-    let is_of_github = |credential: &&mut v1::BundleCredential| {
-        credential
-            .endpoints
-            .iter()
-            .any(|endpoint| endpoint.host.starts_with("codeload."))
-    };
-    let tokens = Vec::from_iter(credentials.iter_mut().filter(is_of_github));
-    if tokens.len() < 2 {
-        return;
-    }
-
-    for token in tokens {
-        token.further_endpoints = token
-            .endpoints
-            .extract_if(.., |endpoint| endpoint.host == GITHUB_MCP_HOST)
-            .collect();
-        token.endpoints.sort_by_key(|endpoint| endpoint.host.len());
     }
 }
 

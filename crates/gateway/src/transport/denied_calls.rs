@@ -16,6 +16,7 @@ use evermint_protocol::denied_calls::DeniedCallGroups;
 use tokio::time::Instant;
 use tonic::Code;
 
+use crate::auth::policy::FOLLOW_PATH;
 use crate::metrics::Metrics;
 use crate::operations::Operations;
 
@@ -67,7 +68,8 @@ impl DeniedCalls {
 
         // This is how an agent learns that a task has ended. Its token was genuine, and the
         // deletion has its own record.
-        if method.starts_with(BUNDLE_METHODS) && reason == Reason::TokenUnknown.as_str() {
+        let is_of_agent = method.starts_with(BUNDLE_METHODS) || method == FOLLOW_PATH;
+        if is_of_agent && reason == Reason::TokenUnknown.as_str() {
             return;
         }
 

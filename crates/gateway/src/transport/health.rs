@@ -15,13 +15,14 @@ use crate::transport::overload::OverloadDetector;
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Services that need contact with the cluster. The empty name stands for the whole replica.
-const SERVICES_NEEDING_CLUSTER: [&str; 16] = [
+const SERVICES_NEEDING_CLUSTER: [&str; 17] = [
     "",
     "evermint.v1.Providers",
     "evermint.v1.Refreshes",
     "evermint.v1.Inference",
     "evermint.v1.Sandboxes",
     "evermint.v1.Bundles",
+    "evermint.v1.Subscriptions",
     "evermint.v1.Calls",
     "evermint.v1.Clients",
     "evermint.v1.Connectors",

@@ -40,7 +40,7 @@ pub(crate) struct Middleware {
     pub(crate) authenticator: Authenticator,
     pub(crate) rates: RateLimiter,
     pub(crate) anonymous: AnonymousRequests,
-    pub(crate) denied_calls: DeniedCalls,
+    pub(crate) denied_calls: Arc<DeniedCalls>,
     pub(crate) bounds: Bounds,
     pub(crate) metrics: crate::metrics::Metrics,
     /// The export of the audit trail. While it fails, sensitive calls of operators are refused.
@@ -253,6 +253,9 @@ impl Middleware {
                     .read(body, anonymous::REQUEST_MAX, time)
                     .await?,
             )
+        } else if method.path == policy::FOLLOW_PATH {
+            head.extensions.insert(Arc::clone(&self.denied_calls));
+            body
         } else if method.is_interactive() {
             Body::new(Limited::new(body, anonymous::REQUEST_MAX))
         } else {

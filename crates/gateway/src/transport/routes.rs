@@ -174,7 +174,7 @@ impl Routes {
     /// Lets an agent warn that it was given only some replicas. The middleware has authenticated
     /// the caller. One that comes through a load balancer does not learn the addresses behind it.
     fn replica_addresses(&self, uri: &http::Uri) -> Option<http::HeaderValue> {
-        if uri.path() != WATCH_PATH {
+        if ![WATCH_PATH, policy::FOLLOW_PATH].contains(&uri.path()) {
             return None;
         }
 

@@ -109,6 +109,10 @@ fn core_imports_no_sibling_and_state_machines_do_no_io() {
     assert_eq!(ours("evermint-files"), ["evermint-runtime"]);
     assert_eq!(ours("evermint-seal"), ["evermint-core", "evermint-files"]);
     assert_eq!(ours("evermint-profiles"), ["evermint-core"]);
+    assert_eq!(
+        ours("evermint-assembly"),
+        ["evermint-core", "evermint-proto"]
+    );
     assert_eq!(ours("evermint-clock"), ["evermint-core"]);
     assert_eq!(
         ours("evermint-tls"),
@@ -117,6 +121,7 @@ fn core_imports_no_sibling_and_state_machines_do_no_io() {
     assert_eq!(
         ours("evermint-client"),
         [
+            "evermint-assembly",
             "evermint-clock",
             "evermint-core",
             "evermint-failpoint",

@@ -2,6 +2,8 @@
 
 #![allow(dead_code, unreachable_pub, clippy::unwrap_used, reason = "tests")]
 
+mod subscriptions;
+
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,6 +18,7 @@ use evermint_ports::free_address;
 use evermint_proto::v1;
 use evermint_proto::v1::bundles_server::{Bundles, BundlesServer};
 use evermint_proto::v1::sandbox_tokens_server::{SandboxTokens, SandboxTokensServer};
+use evermint_proto::v1::subscriptions_server::SubscriptionsServer;
 use futures::Stream;
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
@@ -103,6 +106,8 @@ struct State {
     staleness_ms: u64,
     no_leader: bool,
     reports_overload: bool,
+    /// Its id, and the number of replicas in its cluster.
+    member: (u64, u32),
 }
 
 /// The agent's login in each stream, for as long as that is open.
@@ -131,7 +136,9 @@ impl Replica {
         bundle: v1::Bundle,
         tls: Option<(Vec<u8>, Vec<u8>)>,
     ) -> Self {
+        let address = free_address();
         let state = State {
+            member: (address.port().into(), 3),
             mood: Mood::Well,
             bundle: Some(bundle),
             staleness_ms: 0,
@@ -139,7 +146,7 @@ impl Replica {
             reports_overload: false,
         };
         let mut replica = Self {
-            address: free_address(),
+            address,
             clock: Arc::clone(clock),
             state: watch::Sender::new(state),
             asked: watch::Sender::new(Vec::new()),
@@ -181,6 +188,7 @@ impl Replica {
             }
             server
                 .add_service(BundlesServer::new(service.clone()))
+                .add_service(SubscriptionsServer::new(service.clone()))
                 .add_service(SandboxTokensServer::new(service))
                 .serve_with_incoming(TcpIncoming::from(listener))
                 .await
@@ -228,6 +236,10 @@ impl Replica {
     pub fn report_overload(&self, is_overloaded: bool) {
         self.state
             .send_modify(|state| state.reports_overload = is_overloaded);
+    }
+
+    pub fn member(&self, id: u64, of: u32) {
+        self.state.send_modify(|state| state.member = (id, of));
     }
 
     pub fn asked(&self) -> Vec<Asked> {

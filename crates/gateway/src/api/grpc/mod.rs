@@ -19,6 +19,7 @@ mod refreshes;
 mod resources;
 mod sandboxes;
 pub(crate) mod status;
+pub(crate) mod subscriptions;
 mod webhooks;
 
 use std::sync::Arc;

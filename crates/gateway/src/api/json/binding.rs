@@ -129,7 +129,8 @@ mod tests {
         let pool = DescriptorPool::decode(evermint_proto::FILE_DESCRIPTOR_SET).unwrap();
         let mut grpc = BTreeSet::new();
         for service in pool.services() {
-            grpc.extend(service.methods().map(|m| m.full_name().to_owned()));
+            let methods = service.methods().filter(|m| !m.is_client_streaming());
+            grpc.extend(methods.map(|m| m.full_name().to_owned()));
         }
         let json = BINDINGS.iter().map(|b| b.method.full_name().to_owned());
         let json: BTreeSet<_> = json.collect();

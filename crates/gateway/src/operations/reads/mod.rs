@@ -11,4 +11,5 @@ pub(crate) mod operator_reads;
 pub(crate) mod readable;
 mod refusals;
 mod replacement;
+pub(crate) mod subscriptions;
 pub(crate) mod wakeups;

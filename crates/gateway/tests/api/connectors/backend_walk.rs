@@ -36,7 +36,7 @@ const REFUSED: &str = "CreateProvider GetProvider ListProviders UpdateProvider D
     GetLoginSettings CreateProviderLink LogIn ConfirmProviderLink \
     CreateConnector GetConnector ListConnectors UpdateConnector DeleteConnector RotateConnection ImportConnections \
     SetRoute GetRoute ListRoutes DeleteRoute ResolveRoute \
-    IssueSandboxToken RenewSandboxToken RevokeSandboxTokens GetBundle WatchBundle ReportToken ReportCalls CheckIn \
+    IssueSandboxToken RenewSandboxToken RevokeSandboxTokens GetBundle WatchBundle ReportToken ReportCalls CheckIn Follow \
     ApplyResources ExportResources \
     CreateClient GetClient ListClients UpdateClient RotateClientSecret DeleteClient TestIdentityIssuers \
     GetClusterStatus GetCaller ListWorkspaces RemoveReplica CreateJoinToken ChangeSettings ChooseVoters Backup \
@@ -52,17 +52,17 @@ const SOURCES: [&str; 7] = [
 /// How often each allowed method is called in a sequence. The others are called once.
 const CALLS_PER_METHOD: usize = 20;
 
-struct Dice(u64, u64);
+pub(super) struct Dice(pub(super) u64, pub(super) u64);
 
 impl Dice {
-    fn below(&mut self, bound: usize) -> usize {
+    pub(super) fn below(&mut self, bound: usize) -> usize {
         self.1 += 1;
         let mut hasher = DefaultHasher::new();
         (self.0, self.1).hash(&mut hasher);
         usize::try_from(hasher.finish() % u64::try_from(bound).unwrap()).unwrap()
     }
 
-    fn pick<'a>(&mut self, choices: &[&'a str]) -> &'a str {
+    pub(super) fn pick<'a>(&mut self, choices: &[&'a str]) -> &'a str {
         choices[self.below(choices.len())]
     }
 

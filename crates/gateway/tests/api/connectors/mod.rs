@@ -8,6 +8,8 @@ mod links;
 mod management;
 mod pages;
 mod repeated;
+mod subscription_walk;
+mod subscriptions;
 mod tenants;
 mod tokens;
 mod user_keys;

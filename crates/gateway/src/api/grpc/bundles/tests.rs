@@ -33,6 +33,8 @@ use crate::operations::Operations;
 use crate::replica_state::{ReadLimits, ReplicaState};
 use crate::testing::FakeCluster;
 
+mod subscriptions;
+
 const HOUR: Duration = Duration::from_secs(3600);
 const SANDBOX: SandboxId = SandboxId(0xb0);
 
