@@ -88,6 +88,8 @@ pub(crate) async fn run(
     let mut through_agents = of_agents(cluster, sandbox, sandboxes).await?;
     match Cluster::etcd().await? {
         Some(etcd) => {
+            // First, because etcd stays busy with many watches after they have closed.
+            let mut for_agents = of_etcd(&etcd, AGENTS).await?;
             let theirs = row("the same with etcd", &mut of_etcd(&etcd, watchers).await?);
             say(format_args!("ratio {:.2}", ours.div_duration_f64(theirs)));
 
@@ -95,10 +97,7 @@ pub(crate) async fn run(
                 "start of the write to two shared agents",
                 &mut through_agents,
             );
-            let theirs = row(
-                "etcd with a watch for each",
-                &mut of_etcd(&etcd, AGENTS).await?,
-            );
+            let theirs = row("etcd with a watch for each", &mut for_agents);
             say(format_args!("ratio {:.2}", ours.div_duration_f64(theirs)));
         }
         None => say("etcd is not installed: apt-get install etcd-server"),

@@ -38,6 +38,9 @@ impl TokenSource for ShownSecret {
         let mut metadata = Vec::from_iter(id.map(|id| ("evermint-agent-id", Secret::from(id))));
         if let Some(file) = &self.agent.proof {
             metadata.push(("evermint-agent-proof", file.token().await?));
+        } else if id.is_none() {
+            // This marks the caller as an agent, so that a refusal names what it lacks.
+            metadata.push(("evermint-agent-proof", Secret::from("")));
         }
         Ok(metadata)
     }

@@ -198,9 +198,7 @@ async fn a_stream_that_is_silent_or_has_no_leader_is_replaced() {
         let running = site.admit(2_500).await;
 
         fail(&site.replicas[0]);
-        while site.replicas[2].streams().is_empty() {
-            site.pass(&running[0], 1_000).await;
-        }
+        site.clock.advance(16_000);
         until_seen(|| site.replicas.each_ref().map(|r| r.streams().len()) == [0, 1, 1]).await;
         site.replicas[2].serve(bundle(8, "two"));
         until_each(&running, Some("two")).await;

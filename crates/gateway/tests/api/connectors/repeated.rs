@@ -36,8 +36,7 @@ async fn nothing_that_a_backend_a_task_or_a_user_repeats_is_a_security_record() 
     let p = Product::start().await;
     let world = &p.world;
     let task_token = world.sandbox("own", "ann").await;
-    let agent = json!({"name": "shared", "agent": true});
-    let agent = done(world.admin(Method::POST, "/v1/clients", agent).await);
+    let (login, secret) = (p.add_agent().await, p.secret("own").await);
 
     let cluster = &world.harness.cluster;
     let mut auditor = Auditor {
@@ -50,10 +49,14 @@ async fn nothing_that_a_backend_a_task_or_a_user_repeats_is_a_security_record() 
     call_as_user(world, &mut auditor).await;
     let check_in = world
         .call(Method::POST, "/v1/agents:checkIn", &json!({}))
-        .header("evermint-agent-id", agent["client"]["id"].as_str().unwrap())
-        .header("evermint-agent-proof", agent["secret"].as_str().unwrap());
+        .header("evermint-agent-id", &login.id)
+        .header("evermint-agent-proof", &login.secret);
     done(send(check_in).await);
     auditor.after("CheckIn");
+    let mut following = super::subscriptions::Agent::open(&p, &login).await;
+    following.subscribe(&secret);
+    following.catch_up().await;
+    auditor.after("Follow");
 
     // A new method for these callers needs a call above.
     for method in METHODS {

@@ -17,9 +17,10 @@ use crate::clients::http;
 use crate::harness::{Harness, config};
 use crate::idp::claims;
 
+/// A stream in both directions has no form in JSON.
 fn grpc_methods() -> impl Iterator<Item = &'static str> {
     let paths = METHODS.iter().map(|method| method.path);
-    paths.filter(|path| path.starts_with("/evermint."))
+    paths.filter(|path| path.starts_with("/evermint.") && !path.ends_with("Subscriptions/Follow"))
 }
 
 #[tokio::test]

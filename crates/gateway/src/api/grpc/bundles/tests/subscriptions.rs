@@ -13,7 +13,12 @@ impl Bench {
         let state = self.cluster.state();
         let subscription = |id: SandboxId| {
             let salt = state.meta.secret_salt;
-            let secret = sandbox_secret::derive(self.cluster.keyring(), salt, id, 0);
+            let secret = sandbox_secret::derive(
+                self.cluster.keyring(),
+                salt,
+                id,
+                state.sandboxes[&id].token_epoch,
+            );
             v1::Subscription {
                 id: id.0 as u64,
                 secret: secret.unwrap().expose().to_vec().into(),
@@ -25,10 +30,13 @@ impl Bench {
         };
         let requests = futures::stream::iter([Ok(request)]).boxed();
         let operations = &self.services.operations;
-        operations
+        let responses = operations
             .follow(Caller::Anyone, requests, Box::new(|_| ()))
-            .await
+            .await;
+        responses
             .unwrap()
+            .take_until(tokio::time::sleep(HOUR))
+            .boxed()
     }
 }
 
