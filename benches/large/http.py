@@ -13,8 +13,9 @@ Connection = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 TLS_PORTS: dict[int, ssl.SSLContext] = {}
 
 
-async def connect(port: int, source: str = "127.0.0.1") -> Connection:
-    return await asyncio.open_connection("127.0.0.1", port, local_addr=(source, 0), ssl=TLS_PORTS.get(port))
+async def connect(port: int, source: str | None = None) -> Connection:
+    """Only without a `source` does the kernel reuse ports in TIME_WAIT, which more than 400 connections per second need."""
+    return await asyncio.open_connection("127.0.0.1", port, local_addr=(source, 0) if source else None, ssl=TLS_PORTS.get(port))
 
 
 async def read_message(reader: asyncio.StreamReader) -> tuple[bytes, bytes]:

@@ -25,8 +25,8 @@ use crate::process::Process;
 const CALLERS: usize = 16;
 /// Time for the reports of calls, before the memory is read.
 const SETTLE: Duration = Duration::from_secs(3);
-/// Each watch has one message in this time.
-const HEARTBEAT: Duration = Duration::from_secs(15);
+/// The time over which the idle CPU time is measured.
+const IDLE: Duration = Duration::from_secs(15);
 
 pub(crate) async fn run(step: Duration, rounds: usize, baseline: Option<&Path>) -> Result<()> {
     let api = Api::checking(Arc::new(|_| async { Ok(()) }.boxed())).await;
@@ -66,7 +66,7 @@ pub(crate) async fn run(step: Duration, rounds: usize, baseline: Option<&Path>) 
     let empty = process.memory()?;
 
     say(format_args!(
-        "\nA shared agent (goal: 100 KiB for an idle sandbox) beside {peer_name}"
+        "\nA shared agent (goal: 20 KiB for an idle sandbox) beside {peer_name}"
     ));
     say("sandboxes  KiB each  idle CPU  callers  shared p50    peer p50    / peer");
     for count in [1_000, 10_000] {
@@ -81,8 +81,8 @@ pub(crate) async fn run(step: Duration, rounds: usize, baseline: Option<&Path>) 
             process.memory()?.saturating_sub(empty) / 1024 / count as u64,
             process.cpu()?,
         );
-        sleep(HEARTBEAT).await;
-        let idle = (process.cpu()? - before).div_duration_f64(HEARTBEAT) * 100.0;
+        sleep(IDLE).await;
+        let idle = (process.cpu()? - before).div_duration_f64(IDLE) * 100.0;
         for callers in [1, CALLERS] {
             let (ours, theirs) =
                 median_round([shared, peer], &secrets[..callers], step, rounds).await?;
@@ -171,7 +171,7 @@ async fn serve(
     let process = Process::start(&mut command, &cluster.dir().join("agents.log"));
     let began = Instant::now();
     while let Err(error) = call(&http, address, secret).await {
-        ensure!(began.elapsed() < HEARTBEAT, error);
+        ensure!(began.elapsed() < IDLE, error);
         sleep(Duration::from_millis(50)).await;
     }
     Ok((process, address))
