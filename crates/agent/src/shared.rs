@@ -95,6 +95,11 @@ impl SharedAgent {
         self.sandboxes.readiness.authenticate().await
     }
 
+    /// Why the agent cannot admit new sandboxes; `None` if it can.
+    pub fn problem(&self) -> Option<String> {
+        self.sandboxes.readiness.connection.problem()
+    }
+
     /// Lets the probes fail and asks programs to reconnect, so that a load balancer moves them to
     /// other instances. The agent keeps serving until [`shutdown`](Self::shutdown).
     pub fn announce_stop(&self) {

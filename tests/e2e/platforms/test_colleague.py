@@ -111,7 +111,7 @@ def test_one_command_gives_a_colleague_access_and_one_ends_it_at_each_replica(ho
 
     removal = shell.run(REMOVE)
     removed_at = time.monotonic()
-    assert "not applied yet" not in removal and "sandbox team/box" in removal, removal
+    assert "not applied yet" not in removal and "sandbox/team/box is suspended" in removal, removal
     assert all(watch.wait(timeout=60) != 0 for watch in watches)
     print(f"the watches ended {time.monotonic() - removed_at:.1f} s after the removal")
 

@@ -31,7 +31,7 @@ const PEERS_TIMEOUT: Duration = Duration::from_secs(3);
 const PEER_CHECKS_MIN: u32 = 8;
 
 pub(crate) struct Readiness {
-    connection: AgentConnection,
+    pub(crate) connection: AgentConnection,
     /// Whether the cluster has accepted the agent's credentials at least once.
     is_authenticated: AtomicBool,
     is_stopping: AtomicBool,
@@ -74,7 +74,7 @@ impl Readiness {
         if self.is_stopping.load(Ordering::Relaxed) {
             Some("the agent is stopping")
         } else if !self.is_authenticated.load(Ordering::Relaxed) {
-            Some("no replica has accepted the agent's credentials yet")
+            Some("no replica serves this agent yet; see the log")
         } else if self.has_ready_peer.load(Ordering::Relaxed) {
             Some("this agent cannot reach the cluster, but another instance can")
         } else {

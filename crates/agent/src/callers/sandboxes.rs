@@ -211,7 +211,7 @@ impl Sandboxes {
                 return Err(secret::refused(&why.message));
             }
             Ok(Err(error)) => return Err(unchecked(error)),
-            Err(_) => return Err(unchecked("no gateway answers")),
+            Err(_) => return Err(unchecked("no replica answers; see the agent's log")),
         };
         let names = [snapshot.sandbox(), snapshot.sandbox_name()];
         if self

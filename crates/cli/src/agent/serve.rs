@@ -235,11 +235,14 @@ async fn log_in(agent: &SharedAgent) -> Result<()> {
     let answer = loop {
         match timeout(LOGIN_WARNING_INTERVAL, agent.log_in()).await {
             Ok(answer) => break answer,
-            Err(_) => tracing::warn!("no gateway answers; {} shows why", hint!("health")),
+            Err(_) => tracing::warn!(
+                "the agent is not ready: {}",
+                agent.problem().unwrap_or_default()
+            ),
         }
     };
     let advice = format!(
-        "create a client for the agent with {}, then pass --client-id and --client-secret-file",
+        "pass --client-id and --client-secret-file with the current secret of a client from {}",
         hint!("client create NAME --agent --out FILE")
     );
     answer.map_err(|error| advised(error.to_string(), advice))?;

@@ -389,7 +389,7 @@ impl Streams {
                 }
                 Some((_, Some(refusal))) if refusal.code == Code::Unimplemented => {
                     Error::Unanswered(
-                        "no replica has the stream for shared agents; upgrade the replicas"
+                        "no replica has the stream for shared agents; upgrade the replicas to 0.2.0 or later"
                             .to_owned(),
                     )
                 }
@@ -467,7 +467,10 @@ impl Streams {
 
         self.hub.write().close(link.id);
         if let Some(end) = failure.kind.end_of_access() {
-            self.refuse(end);
+            self.refuse(&PermanentError {
+                message: format!("the agent's credentials are refused: {}", end.message),
+                ..end.clone()
+            });
         }
 
         self.lost = Some(link.target);
