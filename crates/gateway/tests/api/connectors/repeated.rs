@@ -53,7 +53,7 @@ async fn nothing_that_a_backend_a_task_or_a_user_repeats_is_a_security_record() 
         .header("evermint-agent-proof", &login.secret);
     done(send(check_in).await);
     auditor.after("CheckIn");
-    let mut following = super::subscriptions::Agent::open(&p, &login).await;
+    let mut following = subscriptions::Agent::open(&p, &login).await;
     following.subscribe(&secret);
     following.catch_up().await;
     auditor.after("Follow");
