@@ -94,7 +94,12 @@ function proxyHttpsAgents() {
         socket.destroy();
         return done(invalidOptions);
       }
-      done(error, secure);
+      if (error) {
+        return done(error);
+      }
+      // Node 26 gives a request no socket that has unread data, such as the server's part of the handshake.
+      secure.once("error", done);
+      secure.once("secureConnect", () => done(null, secure.off("error", done)));
     });
   };
 }

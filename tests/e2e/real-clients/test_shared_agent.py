@@ -90,6 +90,14 @@ def test_tools_work_with_the_printed_variables(sandbox):
 
 
 @pytest.mark.usefixtures("agents")
+def test_a_node_agent_of_the_program_survives_a_quick_handshake(sandbox):
+    sandbox.attach("github")
+    (call,) = [line for line in CLIENTS.values() if "get.mjs agent" in line]
+    output = contained(sandbox, "agent-1", "sh", "-c", "; ".join([call] * 60)).communicate(timeout=200)[0]
+    assert output.count(world.receipt) == 60
+
+
+@pytest.mark.usefixtures("agents")
 @pytest.mark.parametrize(("api", "model", "command"), AGENTS.values(), ids=AGENTS)
 def test_a_coding_agent_finishes_a_tool_call(sandbox, api, model, command):
     sandbox.attach(api, model)

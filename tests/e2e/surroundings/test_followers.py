@@ -161,7 +161,7 @@ def test_a_removed_replica_that_returns_says_how_it_can_join_again(site, followe
     status = json.loads(site.evermint("cluster status --output json"))
     (member,) = [replica["id"] for replica in status["replicas"] if replica["api_address"] == site.gateways[2]]
     site.kill(2)
-    site.evermint(f"cluster remove {member} --yes")
+    site.evermint(f"cluster remove {member} --yes --allow-single-voter")
 
     site.launch(2)
     assert site.processes.pop(2).wait(60) == 1

@@ -55,12 +55,13 @@ def test_survivors_without_a_quorum_report_each_other_as_running(cluster):
         assert status["tolerated_failures"] is None
 
 
-def test_only_the_removal_that_leaves_one_voter_warns(cluster):
+def test_only_the_removal_that_leaves_one_voter_needs_an_option(cluster):
     def all_are_stable():
         status = json.loads(cluster.run("cluster", "status", "-o", "json"))
         return all(replica["health"] == "stable" for replica in status["replicas"])
 
-    for replica, warns in [("5", False), ("4", False), ("3", True)]:
+    for replica, is_refused in [("5", False), ("4", False), ("3", True)]:
         wait_for("stable replicas", all_are_stable)
         removal = cluster.call("cluster", "remove", replica, "--yes")
-        assert (removal.returncode, "one voter" in removal.stderr) == (0, warns)
+        assert (removal.returncode != 0, "--allow-single-voter" in removal.stderr) == (is_refused, is_refused), removal.stderr
+    cluster.run("cluster", "remove", "3", "--yes", "--allow-single-voter")
