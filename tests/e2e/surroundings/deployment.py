@@ -106,7 +106,7 @@ class Deployment(replicas.Cluster):
 
     def add_route(self, name, url):
         key = f"{name.upper()}_KEY"
-        self.evermint(f"provider create {name}-api --type openai --credential {key}=made-up-key --config base_url={url}/v1")
+        self.evermint(f"provider create {name}-api --type openai --add-credential {key}=made-up-key --config base_url={url}/v1")
         self.evermint(f"inference set {name} --provider {name}-api --model {name} --credential-key {key}")
         self.evermint(f"sandbox attach box {name}-api")
 

@@ -33,7 +33,7 @@ class Followers:
         self.directory.mkdir()
         self.gateways = [url.replace("127.0.0.1", "localhost") for url in site.gateways]
 
-        site.evermint(f"provider create followed --type openai --credential KEY=first --config base_url={KeyEcho().url()}/v1")
+        site.evermint(f"provider create followed --type openai --add-credential KEY=first --config base_url={KeyEcho().url()}/v1")
         site.evermint("inference set followed --provider followed --model followed --credential-key KEY")
         site.evermint("sandbox create follower --provider followed")
         site.evermint("sandbox token follower --out followers/sandbox-token")
