@@ -163,6 +163,25 @@ class InPlace(GoldenCase):
                         replica.wait_until_ready(len(replicas))
                     self.assert_whole(replicas[0])
 
+    def test_two_of_three_replicas_of_each_release_serve_and_the_third_follows_later(self):
+        for commit in IN_PLACE:
+            with self.subTest(commit=commit):
+                self.unpack(commit, "three")
+                # The late one is not the one whose journal has an answer.
+                directories = sorted(self.directories, key=lambda path: path.name != self.expected["owner"])
+                *early, late = replicas = [self.replica(path) for path in directories]
+                options = ["--peers=" + ",".join(r.peer for r in replicas), "--join-token-file=/nonexistent"]
+                for replica in early:
+                    replica.start(*options)
+                first = early[0]
+                eventually("a write", lambda r=first: r.call("sandbox create written", check=False).returncode == 0)
+                self.assertEqual(first.json("cluster status")["feature_level"], 12)
+
+                late.start(*options)
+                late.wait_until_ready(3)
+                eventually("the newest level", lambda r=late: r.json("cluster status")["feature_level"] > 12)
+                self.assert_whole(late)
+
     def test_the_log_of_each_release_gives_its_state_again_without_the_store(self):
         """As after a crash, the old rules of `apply` have to produce the same audit records, with their digests."""
         for commit in sorted(set(IN_PLACE) - LOG_IN_STORE):

@@ -12,7 +12,6 @@ use evermint_core::credential::Credential;
 use evermint_core::failover;
 use evermint_core::id::CredentialId;
 use evermint_core::priority::Priority;
-use evermint_core::version::Feature;
 use evermint_failpoint::{Defect, has_defect};
 use futures::FutureExt as _;
 use tokio::time::{sleep, timeout};
@@ -120,8 +119,7 @@ async fn wait_for_round(app: &AppState, credential: &Credential, line: &OfferLin
     let failures = credential.failover.iter().flat_map(|f| &f.failed);
     let of_others = failures.filter(|(replica, _)| **replica != app.me.replica);
     let failed_at = of_others.map(|(_, attempt)| attempt.at).min();
-    let may_end_early =
-        app.view.state().has(Feature::EarlyRounds) && !has_defect(Defect::RoundsNeverEndEarly);
+    let may_end_early = !has_defect(Defect::RoundsNeverEndEarly);
 
     let pause = credential.movable_from().since(app.view.now());
     match failed_at.filter(|_| may_end_early) {

@@ -11,9 +11,6 @@
 //! - A new grant (a *trial*) or a changed client (an *amendment*) is stored beside the working
 //!   material until a mint has tested it. An *epoch* identifies one configuration, and so tells a
 //!   trial from the working one.
-//!
-//! The checks for a `Feature` keep fields out of the log that replicas of an earlier release could
-//! not read during an upgrade.
 
 use std::collections::BTreeMap;
 use std::future::ready;
@@ -173,14 +170,6 @@ pub(crate) fn is_attended(credential: &Credential) -> bool {
     })
 }
 
-/// Clears the fields of a failure that replicas of an earlier release do not expect in the log.
-pub(crate) fn without_unsupported_fields(app: &AppState, mut failure: Failure) -> Failure {
-    if !app.view.state().has(Feature::FailureKinds) {
-        failure.kind = FailureKind::Other;
-    }
-    failure
-}
-
 /// The context of a mint's log lines.
 pub(crate) fn span(task: &MintTask) -> Span {
     tracing::info_span!(
@@ -220,7 +209,7 @@ pub(crate) async fn run(
             "mint failed"
         );
     }
-    result.map_err(|failure| without_unsupported_fields(app, failure))
+    result
 }
 
 /// Runs the mint under the credential's lock, and turns a panic into a failure of this mint alone.
@@ -368,20 +357,8 @@ fn fingerprints(
     minted: &Minted,
 ) -> Option<(Fingerprint, Option<Fingerprint>)> {
     let new = minted.new_material.get(REFRESH_TOKEN)?;
-    let state = app.view.state();
-    if !state.has(Feature::SpentTokens) {
-        return None;
-    }
 
     let old = refresh_token::from_material(&secrets(app, credential).ok()?)?;
-    if !state.has(Feature::KnownTokens) {
-        // At this feature level, fingerprints are per workspace and only the spent token has one.
-        let spent = app
-            .keyring()
-            .fingerprint(Some(&credential.workspace), &old)
-            .ok()?;
-        return Some((spent, None));
-    }
 
     let spent = app.keyring().fingerprint(None, &old).ok()?;
     let unused = app.keyring().fingerprint(None, new).ok();
@@ -393,9 +370,7 @@ fn fingerprints(
 /// that cannot be shared.
 fn grant_token(app: &AppState, credential: &Credential, minted: &Minted) -> Option<GrantToken> {
     let refresh = credential.refresh.as_ref()?;
-    if !refresh.config.strategy.has_long_lived_grant()
-        || !app.view.state().has(Feature::SharedGrants)
-    {
+    if !refresh.config.strategy.has_long_lived_grant() {
         return None;
     }
 
@@ -703,7 +678,6 @@ fn seal(
         .refresh
         .iter()
         .any(|r| r.config.strategy.has_long_lived_grant());
-    let stores_details = is_grant && app.view.state().has(Feature::ConnectionDetails);
 
     Ok(SealedMint {
         spent: None,
@@ -719,11 +693,7 @@ fn seal(
             .collect(),
         excess: minted.excess,
         settings: minted.settings,
-        granted: if stores_details {
-            granted.stored()
-        } else {
-            None
-        },
+        granted: if is_grant { granted.stored() } else { None },
     })
 }
 
@@ -739,8 +709,7 @@ fn grant_details(app: &AppState, credential: &Credential, minted: &mut Minted) -
         token: grant_token(app, credential, minted),
         scopes: minted.scopes.as_deref().and_then(Scopes::new),
         account: if learns_account && !credential.is_derived() {
-            let reported = minted.account.take();
-            reported.and_then(|account| account.storable(&app.view.state()))
+            minted.account.take()
         } else {
             None
         },

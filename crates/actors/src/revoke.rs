@@ -52,7 +52,7 @@ pub(crate) async fn run(app: &AppState, task: &RevokeTask) -> Result<(), Failure
             "cannot revoke at the issuer"
         ),
     }
-    result.map_err(|failure| mint::without_unsupported_fields(app, failure))
+    result
 }
 
 /// Tries the stored client, and then each pending version of it for as long as the issuer answers

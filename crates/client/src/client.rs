@@ -202,7 +202,6 @@ impl Client {
         credential_key: &str,
         generation: Generation,
     ) -> Result<(), Error> {
-        // A replica before 0.1.7 lists no refused keys, and would take this for a refusal.
         if self.snapshot().is_refused(provider, credential_key) {
             let request = ReportTokenRequest {
                 accepted: true,

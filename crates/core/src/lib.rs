@@ -46,7 +46,3 @@ pub use values::{
     origin, proxy, secret, small_map, strategy, time, timing, upstream, variable, wildcard,
 };
 use values::{intern, merge};
-
-/// The path of [`cluster_ca`] in release 0.1.1.
-#[doc(hidden)]
-pub use cluster_ca as admission;

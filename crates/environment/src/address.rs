@@ -5,9 +5,6 @@ pub(crate) struct AgentAddress<'a> {
     pub(crate) url: &'a str,
     /// The secret with which the program authenticates to the agent, if that requires one.
     pub(crate) secret: Option<&'a str>,
-    /// Whether the agent is known to accept dummy keys and misplaced placeholders at the vendors'
-    /// own hosts. One that runs elsewhere may be older than 0.1.8, and would pass them on.
-    pub(crate) routes_dummy_keys: bool,
 }
 
 impl AgentAddress<'_> {

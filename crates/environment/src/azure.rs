@@ -55,9 +55,7 @@ pub(crate) fn configure(variables: &mut Variables, snapshot: &Snapshot, agent: &
     if has_route(snapshot) {
         use_route(variables, agent);
     }
-    if agent.routes_dummy_keys {
-        set_key_variables(variables);
-    }
+    set_key_variables(variables);
     set_foundry_key(variables, snapshot);
 }
 

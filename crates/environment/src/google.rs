@@ -119,8 +119,7 @@ fn select_api(
 
         // The agent would not recognize the user's own key, which the SDK prefers.
         let sends_dummy_key = variables.own("GOOGLE_API_KEY") == Some(DUMMY_KEY);
-        let is_intercepted =
-            agent.routes_dummy_keys && sends_dummy_key && is_routed_at_vertex(snapshot);
+        let is_intercepted = sends_dummy_key && is_routed_at_vertex(snapshot);
 
         // The base URL would also divert the clients that have their own identity, so it is set
         // only if the call cannot reach the route otherwise.

@@ -67,7 +67,6 @@ impl LocalAgent<'_> {
         let agent = AgentAddress {
             url: &format!("http://{}", self.address),
             secret: self.secret,
-            routes_dummy_keys: true,
         };
         let mut placeholders = placeholders(snapshot);
         placeholders.retain(|name, _| !self.served_by_metadata.contains(name));

@@ -57,7 +57,7 @@ fn openai(variables: &mut Variables, snapshot: &Snapshot, agent: &AgentAddress<'
     }
 
     let url = format!("{}/v1", key_and_url(variables, "OPENAI_API_KEY", agent));
-    if !(agent.routes_dummy_keys && is_routed_at_openai(snapshot)) {
+    if !is_routed_at_openai(snapshot) {
         variables.set(OPENAI_API_BASE, &url);
     }
     variables.set("OPENAI_BASE_URL", url);

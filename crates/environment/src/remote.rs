@@ -36,7 +36,6 @@ impl RemoteAgent<'_> {
         let agent = AgentAddress {
             url: self.url,
             secret: self.secret,
-            routes_dummy_keys: false,
         };
         let mut variables = Variables::new(BTreeMap::new(), placeholders(snapshot));
         rivals::set_aliases(&mut variables, snapshot, |_, _| true);

@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use evermint_core::id::ReplicaId;
 use evermint_core::state::{Replica, State};
+use evermint_core::version::LEVEL_MIN;
 
 use crate::voters::{RegisteredReplicas, VoterHealth, check_removal, chosen_voters, next_voters};
 
@@ -116,6 +117,19 @@ pub fn next_feature_level(
 ) -> Option<u32> {
     let supported: Vec<u32> = supported.into_iter().collect::<Option<_>>()?;
     supported.into_iter().min().filter(|least| *least > level)
+}
+
+/// Whether a cluster at `level` may rise to [`LEVEL_MIN`] although some replicas are silent: most
+/// voters support it, and no replica is known not to. So a dead member does not block an upgrade.
+pub fn can_rise_to_min(
+    level: u32,
+    voters: &BTreeSet<ReplicaId>,
+    supported: &BTreeMap<ReplicaId, u32>,
+) -> bool {
+    let heard = voters.iter().filter(|id| supported.contains_key(id));
+    level < LEVEL_MIN
+        && supported.values().all(|level| *level >= LEVEL_MIN)
+        && heard.count() > voters.len() / 2
 }
 
 #[cfg(test)]
@@ -323,5 +337,23 @@ mod tests {
             assert_eq!(next, expected, "{supported:?}");
         }
         assert_eq!(next_feature_level(2, [Some(2)]), None);
+    }
+
+    #[test]
+    fn most_voters_are_enough_for_the_lowest_level_unless_a_replica_is_known_to_lack_it() {
+        let voters = BTreeSet::from([1, 2, 3].map(ReplicaId));
+        let (old, new) = (LEVEL_MIN - 1, LEVEL_MIN + 1);
+        for (level, supported, expected) in [
+            (old, &[(1, new), (2, LEVEL_MIN)][..], true),
+            (old, &[(1, new)], false),
+            (old, &[(1, new), (4, new)], false),
+            (old, &[(1, new), (2, new), (4, old)], false),
+            (LEVEL_MIN, &[(1, new), (2, new)], false),
+        ] {
+            let supported = supported.iter().map(|&(id, level)| (ReplicaId(id), level));
+            let supported = BTreeMap::from_iter(supported);
+            let can_rise = can_rise_to_min(level, &voters, &supported);
+            assert_eq!(can_rise, expected, "{supported:?}");
+        }
     }
 }

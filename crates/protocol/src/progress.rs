@@ -51,10 +51,6 @@ pub enum Impairment {
         "its disk has lost data, and restoring the data requires a majority of the other replicas"
     )]
     LostData,
-    /// Only a replica of release 0.1.3 reports this: its requests do not reach an issuer. It still
-    /// counts for a majority.
-    #[error("it cannot send to an issuer that other replicas reach")]
-    CannotSend,
     /// Its connections to other replicas still work, and it gets no new ones. It counts for a
     /// majority as long as they last, because all certificates may expire together.
     #[error("its peer certificate has expired")]
@@ -72,17 +68,13 @@ impl Impairment {
             Self::DiskFull => "disk-full",
             Self::JournalFails => "journal-fails",
             Self::LostData => "lost-data",
-            Self::CannotSend => "cannot-send",
             Self::CertificateExpired => "certificate-expired",
         }
     }
 
     /// Whether the replica counts as failed.
     pub fn is_failure(self) -> bool {
-        !matches!(
-            self,
-            Self::DiskCrawls | Self::CannotSend | Self::CertificateExpired
-        )
+        !matches!(self, Self::DiskCrawls | Self::CertificateExpired)
     }
 }
 
@@ -172,7 +164,7 @@ pub fn successor(
     let connected = 1 + followers.values().filter(|f| f.connects).count();
 
     // A leader does not need to reach issuers.
-    if matches!(own, None | Some(Impairment::CannotSend)) && connected >= majority {
+    if own.is_none() && connected >= majority {
         return None;
     }
 

@@ -33,6 +33,12 @@ pub enum Error {
     /// Start the version that wrote the data, or a later one.
     #[error(transparent)]
     Newer(#[from] Newer),
+    /// Upgrade all replicas at once.
+    #[error(
+        "the cluster has or had a replica before 0.1.11, so it cannot be upgraded one replica at a time: \
+         stop all replicas, and start this version on all of them (docs/guides/upgrade.md)"
+    )]
+    NeedsFullStop,
     /// Create a new data directory from it, with [`migrate`](crate::migrate).
     #[error("{} has the format of release 0.1.0: it is intact, and has to be migrated", .0.display())]
     NeedsMigration(PathBuf),

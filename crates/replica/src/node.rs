@@ -55,7 +55,7 @@ use crate::storage::disk::DataDir;
 use crate::storage::format::IDENTITY;
 use crate::storage::identity::DiskIdentity;
 use crate::storage::trust::DiskTrust;
-use crate::storage::{disk, legacy, log_purge};
+use crate::storage::{disk, log_purge};
 use crate::time::clock::SharedClock;
 use crate::time::correction;
 
@@ -72,7 +72,6 @@ struct NodeInner {
     identity: DiskIdentity,
     data_dir: PathBuf,
     metrics: Metrics,
-    cache_bytes: u64,
     listen: SocketAddr,
     peer_address: String,
     security: Security,
@@ -233,7 +232,6 @@ impl Node {
             identity,
             data_dir: config.data_dir.clone(),
             metrics,
-            cache_bytes: config.cache_bytes,
             listen,
             peer_address,
             security: security.clone(),
@@ -522,7 +520,6 @@ impl Node {
         self.0.stop.cancel();
         self.0.tasks.close();
         let closed = lock(&self.0.closed).take();
-        let is_first_call = closed.is_some();
         let ended = async {
             self.0.tasks.wait().await;
             if let Some(closed) = closed {
@@ -531,20 +528,7 @@ impl Node {
         };
         if tokio::time::timeout(SHUTDOWN_TIMEOUT, ended).await.is_err() {
             tracing::warn!("replica shutdown timed out");
-        } else if is_first_call && let Err(error) = self.prepare_rollback().await {
-            tracing::warn!(%error, "release 0.1.1 cannot open this data directory; this version can");
         }
-    }
-
-    /// Converts the data directory to the format of release 0.1.1, to which an operator may roll
-    /// back until the cluster has feature level 3.
-    async fn prepare_rollback(&self) -> Result<(), Error> {
-        let meta = &self.state().meta;
-        if meta.settings.is_none() || self.state().has(Feature::LogFiles) {
-            return Ok(());
-        }
-        let (dir, cache) = (self.0.data_dir.clone(), self.0.cache_bytes);
-        disk::blocking(move || Ok(legacy::downgrade(&dir, cache)?)).await
     }
 }
 

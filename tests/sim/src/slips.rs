@@ -8,7 +8,7 @@ use evermint_core::command::{
 use evermint_core::credential::{Credential, Refresh};
 use evermint_core::spent::{Fingerprint, REFRESH_TOKEN};
 use evermint_core::state::State;
-use evermint_core::version::{Feature, LEVEL_3};
+use evermint_core::version::{LEVEL_3, LEVEL_4};
 
 use crate::config::Slip;
 use crate::issuer::{Family, Fate, RefreshToken};
@@ -83,7 +83,7 @@ impl World {
         change: Command,
         other: Option<RefreshToken>,
     ) -> Command {
-        if !self.consensus.state().has(Feature::Plans) {
+        if self.consensus.state().meta.feature_level < LEVEL_4 {
             return change;
         }
         let id = &credential.id;

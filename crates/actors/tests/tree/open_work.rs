@@ -166,20 +166,6 @@ async fn a_copy_of_the_disk_does_not_end_the_ticket_of_the_original() {
     assert!(tree.shutdown(Duration::from_secs(60)).await);
 }
 
-#[tokio::test(start_paused = true)]
-async fn during_an_upgrade_from_level_2_a_lost_request_waits_in_full() {
-    let w = World::at_level(2, Settings::default(), [mints()]);
-    let ticket = TicketId(5);
-    let id = left_behind(&w, ticket);
-    journal(&w, &id, ticket, Progress::Sending).await;
-    let since = w.cluster.now();
-    let tree = w.tree().await;
-    w.generation(&id, 1).await;
-    let waited = w.cluster.now().since(since);
-    assert!(waited >= Duration::from_millis(Settings::default().doubt_wait_ms));
-    assert!(tree.shutdown(Duration::from_secs(60)).await);
-}
-
 /// Configures a grant that can be revoked, and mints once.
 async fn revocable(w: &World) -> CredentialId {
     let id = w.grant(1);

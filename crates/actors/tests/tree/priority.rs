@@ -1,7 +1,6 @@
 //! The priority of a mint follows its readers, while the issuer admits nothing.
 
 use evermint_core::priority::Priority::{Awaited, Background, Scheduled};
-use evermint_core::version::LEVEL_10;
 use tokio::time::sleep;
 
 use super::*;
@@ -43,14 +42,6 @@ async fn a_mint_keeps_its_place_while_a_reader_waits_and_is_not_dropped_when_it_
     w.minter.admit_mints(true);
     w.generation(&id(1), 1).await;
     assert_eq!(w.presented(), ["rt-0"]);
-    assert!(tree.shutdown(Duration::from_secs(60)).await);
-}
-
-#[tokio::test(start_paused = true)]
-async fn no_mint_counts_as_abandoned_while_an_older_gateway_may_have_its_reader() {
-    let (w, tree) = with_waiting_mint(LEVEL_10).await;
-    sleep(60 * SECOND).await;
-    assert_eq!(w.minter.priorities(), [Awaited, Scheduled]);
     assert!(tree.shutdown(Duration::from_secs(60)).await);
 }
 

@@ -140,8 +140,7 @@ fn current_resources(credential: Credential<'_>) -> impl Iterator<Item = String>
 
 /// The resources that a token of `credential` was minted for.
 fn azure_resources(credential: Credential<'_>, token: &str) -> Vec<String> {
-    // A scope is a resource and a permission. A static token has no scopes, and older replicas send
-    // none.
+    // A scope is a resource and a permission. A static token has no scopes.
     let scopes = credential.scopes().iter();
     let resources = scopes.filter_map(|scope| Some(scope.rsplit_once('/')?.0.to_owned()));
     resources.chain(audience_claim(token)).collect()

@@ -45,8 +45,7 @@ pub(super) async fn check(home: &ClientArgs, target: &ClientArgs) -> Membership 
         members = cached_members(home).unwrap_or_default();
     }
 
-    // A replica that is down, or runs a release before 0.1.4, is recognized by its advertised
-    // address.
+    // A replica that is down is recognized by its advertised address.
     let mut advertised = Vec::new();
     if members.is_empty() || reported.contains(&None) {
         advertised = advertised_addresses(home).await.unwrap_or_default();

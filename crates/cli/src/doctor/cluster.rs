@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use evermint_core::version::LEVEL_12;
+use evermint_core::version::LEVEL_MIN;
 use evermint_process::exit::advice;
 use evermint_proto::v1;
 use evermint_report::page::span;
@@ -57,11 +57,11 @@ pub async fn check(
         findings,
     );
 
-    if status.feature_level < LEVEL_12 {
+    if status.feature_level < LEVEL_MIN {
         findings.warning(
             "version",
             "a replica is older than 0.1.11, and may ignore options of this program",
-            "upgrade all replicas (docs/guides/upgrade.md)",
+            "stop all replicas, and upgrade them (docs/guides/upgrade.md)",
         );
     }
 

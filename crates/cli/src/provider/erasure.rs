@@ -78,7 +78,7 @@ impl ErasureArgs {
     }
 }
 
-/// The position of the cluster's newest deletion. Replicas before 0.1.10 do not report it.
+/// The position of the cluster's newest deletion.
 async fn newest_deletion(client: &ClientContext) -> Result<Option<u64>> {
     let request = evermint_proto::v1::GetClusterStatusRequest::default();
     let status = client.gateways.read(request).await?;

@@ -139,13 +139,9 @@ impl BundleContent {
             variables.filter_map(move |v| Some((v.key.as_str(), &rules?.token_fields[..])))
         });
         let attached = self.credentials.iter().flat_map(|c| {
-            c.variables.iter().map(|v| {
-                (
-                    v.key.as_str(),
-                    c.provider.as_str(),
-                    c.provider_id.as_deref(),
-                )
-            })
+            c.variables
+                .iter()
+                .map(|v| (v.key.as_str(), c.provider_id.as_deref()))
         });
         before
             .installed(self.bundle.environment_revision, given, plain)

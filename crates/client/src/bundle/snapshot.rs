@@ -215,7 +215,7 @@ impl Snapshot {
         self.content().map_or("", |c| &c.bundle.sandbox)
     }
 
-    /// The sandbox's name; empty without a bundle, and from replicas before release 0.1.3.
+    /// The sandbox's name; empty without a bundle.
     pub fn sandbox_name(&self) -> &str {
         self.content().map_or("", |c| &c.bundle.sandbox_name)
     }

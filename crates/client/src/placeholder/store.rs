@@ -86,9 +86,6 @@ struct StoreEntry {
     handle: Option<Arc<str>>,
     /// A handle that stands for the newest value as long as the provider is attached.
     by_provider_id: Option<String>,
-    /// Like `by_provider_id`, but derived from the provider's name. Replicas before release 0.1.3
-    /// send no id, and a reader may move between releases.
-    by_provider_name: Option<String>,
     bindings: Arc<[Binding]>,
     auth: Auth,
     /// Fields of request bodies that may have the value.
@@ -174,14 +171,14 @@ impl Placeholders {
         self
     }
 
-    /// Gives variables, each with the name and id of its provider, handles that depend on nothing
+    /// Gives variables, each with the id of its provider, handles that depend on nothing
     /// else. So all readers of the sandbox agree on them.
     pub(crate) fn with_lasting_handles<'a>(
         mut self,
         sandbox: &str,
-        variables: impl IntoIterator<Item = (&'a str, &'a str, Option<&'a str>)>,
+        variables: impl IntoIterator<Item = (&'a str, Option<&'a str>)>,
     ) -> Self {
-        for (key, name, id) in variables {
+        for (key, id) in variables {
             let Some(entry) = self.entries.get_mut(key) else {
                 continue;
             };
@@ -190,11 +187,7 @@ impl Placeholders {
                     format!("evermint-attachment-v1 {sandbox} {provider} {key}").as_bytes(),
                 ))
             };
-            let by_name = Some(handle(name));
-            if id.is_some() || entry.by_provider_name != by_name {
-                entry.by_provider_id = id.map(handle);
-            }
-            entry.by_provider_name = by_name;
+            entry.by_provider_id = id.map(handle);
         }
         self
     }
@@ -232,7 +225,7 @@ impl Placeholders {
     /// Like [`shaped_environment`](Self::shaped_environment), with placeholders that stay valid as
     /// long as their provider is attached.
     pub(crate) fn lasting_environment(&self) -> BTreeMap<String, String> {
-        self.shaped(|entry, key| match entry.lasting().next() {
+        self.shaped(|entry, key| match &entry.by_provider_id {
             Some(handle) => syntax::with_handle(handle, key),
             None => entry.placeholder(key),
         })
@@ -361,7 +354,9 @@ impl Placeholders {
         let value = match (form, &entry.handle) {
             (Placeholder::Stable { handle, .. }, own)
                 if entry
-                    .lasting()
+                    .by_provider_id
+                    .iter()
+                    .map(String::as_str)
                     .chain(own.as_deref())
                     .any(|own| own == handle) =>
             {
@@ -446,20 +441,11 @@ impl StoreEntry {
             bindings: given.bindings.into(),
             auth: given.auth.clone(),
             by_provider_id: before.and_then(|before| before.by_provider_id.clone()),
-            by_provider_name: before.and_then(|before| before.by_provider_name.clone()),
             token_fields: Vec::new(),
             live: given.value.is_some(),
             values,
             issued,
         }
-    }
-
-    /// The handles from [`Placeholders::with_lasting_handles`].
-    fn lasting(&self) -> impl Iterator<Item = &str> {
-        self.by_provider_id
-            .iter()
-            .chain(&self.by_provider_name)
-            .map(String::as_str)
     }
 
     fn placeholder(&self, key: &str) -> String {

@@ -106,26 +106,6 @@ pub(crate) fn ids_match(a: &str, b: &str) -> bool {
         && (a_end.ends_with(b_end) || b_end.ends_with(a_end))
 }
 
-/// The account that an issuer's response names.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ReportedAccount {
-    /// With the id as the issuer wrote it.
-    pub whole: Account,
-    /// With the id as releases before 0.1.9 store it.
-    pub masked: Option<Account>,
-}
-
-impl ReportedAccount {
-    /// The form that all replicas of the cluster can compare with the stored ids.
-    pub fn storable(self, state: &State) -> Option<Account> {
-        if state.has(Feature::WholeAccountIds) {
-            Some(self.whole)
-        } else {
-            self.masked
-        }
-    }
-}
-
 /// Sorted scopes. The users of a connector share their memory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "String", into = "String")]

@@ -16,7 +16,7 @@ use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 
 use crate::credential::RefreshConfig;
-use crate::granted::{Granted, ReportedAccount};
+use crate::granted::{Account, Granted};
 use crate::id::{CredentialId, CredentialKey, TicketId};
 use crate::priority::Priority;
 use crate::requester::Requester;
@@ -189,7 +189,7 @@ pub struct Minted {
     /// Settings of the provider that the exchange of a login's code has found.
     pub settings: BTreeMap<String, String>,
     /// The user's account at the issuer, if the exchange of a login's code has reported it.
-    pub account: Option<ReportedAccount>,
+    pub account: Option<Account>,
 }
 
 impl Minted {

@@ -15,7 +15,6 @@ use crate::indexes::{recount, replace};
 use crate::provider::Sandbox;
 use crate::state::State;
 use crate::time::{CalendarMs, UnixMs};
-use crate::version::Feature;
 
 /// An id takes less memory as bytes, because a `u128` is aligned to 16.
 pub(crate) type IdBytes = [u8; 16];
@@ -202,14 +201,8 @@ impl State {
             return Some(UnixMs(0));
         }
 
-        // Without suspensions, a jump of the clock can change the order of the running ones.
-        let candidates = if self.has(Feature::SuspendedSandboxes) {
-            1
-        } else {
-            usize::MAX
-        };
         self.running_until(UnixMs(u64::MAX))
-            .take(candidates)
+            .take(1)
             .chain(self.suspended_sandboxes())
             .filter_map(|sandbox| self.expiry_due_at(sandbox))
             .min()

@@ -20,7 +20,6 @@ use crate::id::{CredentialKey, Name, Position, WebhookId, Workspace};
 use crate::material_expiry;
 use crate::secret::Sealed;
 use crate::time::{CalendarMs, UnixMs};
-use crate::version::Feature;
 
 /// Maximum number of webhooks in a workspace.
 pub const WEBHOOKS_MAX: usize = 8;
@@ -242,19 +241,6 @@ impl EventType {
             Self::Extended => "credential.extended",
             Self::Refused => "credential.refused",
             Self::RefusalEnded => "credential.refusal_ended",
-        }
-    }
-
-    /// The feature that introduced it.
-    pub(crate) fn feature(self) -> Feature {
-        match self {
-            Self::Connected
-            | Self::NeedsReauthorization
-            | Self::EndsSoon
-            | Self::Failing
-            | Self::Deleted => Feature::Webhooks,
-            Self::Recovered | Self::Extended => Feature::ConnectionDetails,
-            Self::Refused | Self::RefusalEnded => Feature::ApiKeys,
         }
     }
 

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Format, Profile, RefreshSpec, TokenUrl};
+use super::{Profile, RefreshSpec, TokenUrl};
 use crate::credential::Credential;
 use crate::id::CredentialKey;
 use crate::strategy::ReplayPolicy;
@@ -151,14 +151,5 @@ impl Profile {
         variables
             .filter_map(|(name, key)| Some((key.clone(), material.get(name)?.clone())))
             .collect()
-    }
-
-    /// Whether it uses [`IssuerBehavior`] or [`Format::Subdomain`], which need feature level 3.
-    pub fn has_issuer_behavior(&self) -> bool {
-        let specs = || self.credentials.iter().flat_map(|c| &c.refresh);
-        let of_material = specs().flat_map(|spec| &spec.material).map(|m| &m.format);
-        let mut formats = of_material.chain(self.config.iter().map(|key| &key.format));
-        formats.any(|format| *format == Format::Subdomain)
-            || specs().any(|spec| spec.behavior != IssuerBehavior::default())
     }
 }

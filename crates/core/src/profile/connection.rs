@@ -17,12 +17,6 @@ use super::{Format, Profile, limit, template};
 use crate::wildcard;
 
 impl Profile {
-    /// Whether a refresh of the profile has rules for its login or requires scopes.
-    pub fn has_login_rules(&self) -> bool {
-        let mut specs = self.credentials.iter().flat_map(|c| &c.refresh);
-        specs.any(|spec| spec.scopes_required || !spec.login.is_default())
-    }
-
     /// Whether a provider's own settings or material can choose an arbitrary host for the API from
     /// which a login reads `setting`. That API receives the new access token.
     pub fn can_select_api_host(&self, setting: &str) -> bool {

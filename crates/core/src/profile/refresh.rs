@@ -216,12 +216,6 @@ impl Profile {
         candidates.find_map(|credential| credential.refresh_by(strategy))
     }
 
-    /// Whether one of its credentials can be narrowed.
-    pub fn can_narrow(&self) -> bool {
-        let mut specs = self.credentials.iter().flat_map(|c| &c.refresh);
-        specs.any(|spec| !spec.narrow.keys.is_empty())
-    }
-
     /// The strategies for the credential `key`, the usual one first.
     pub fn strategies(&self, key: Option<&CredentialKey>) -> Vec<Strategy> {
         let mut all = Vec::new();

@@ -4,9 +4,7 @@
 use serde::{Deserialize, Serialize};
 use strum::Display;
 
-use super::Profile;
 use crate::credential::RefreshConfig;
-use crate::encoding::is_default;
 
 /// The rules of a revocation endpoint.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -82,17 +80,6 @@ impl RefreshConfig {
             .extend(other.fixed_urls.get(&other.revoke_url).cloned());
     }
 
-    /// Removes the rules, for a cluster that does not have
-    /// [`RevocationRetries`](crate::version::Feature::RevocationRetries) yet. If the endpoint
-    /// does not work without them, it is removed too.
-    pub fn drop_revocation_rules(&mut self) {
-        let rules = std::mem::take(&mut self.revocation);
-        if rules.format.is_some() || rules.token == Some(TokenKind::Access) {
-            self.fixed_urls
-                .remove(&std::mem::take(&mut self.revoke_url));
-        }
-    }
-
     /// Whether both have the same client at the same token endpoint.
     pub fn has_client_of(&self, other: &Self) -> bool {
         self.token_url == other.token_url
@@ -110,13 +97,5 @@ impl RefreshConfig {
             name.split('-').next()
         }
         self.has_client_of(other) || project(self).is_some_and(|own| project(other) == Some(own))
-    }
-}
-
-impl Profile {
-    /// Whether it says what revocations or narrowings do to a grant, which needs feature level 4.
-    pub fn has_grant_rules(&self) -> bool {
-        let mut specs = self.credentials.iter().flat_map(|c| &c.refresh);
-        specs.any(|spec| !is_default(&spec.behavior.revocation) || spec.narrow.grant.is_some())
     }
 }

@@ -107,8 +107,7 @@ impl Credential {
             };
         }
 
-        // Gateways of earlier releases announce no readers, so their silence proves nothing.
-        if self.serves_only_readers(state, reason) && state.has(Feature::AnnouncedReaders) {
+        if self.serves_only_readers(state, reason) {
             unawaited.into()
         } else {
             Priority::Scheduled.into()

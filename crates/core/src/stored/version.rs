@@ -15,6 +15,10 @@ pub const FEATURE_LEVEL: u32 = if cfg!(feature = "next-version") {
     13
 };
 
+/// The lowest level at which this build proposes commands: that of the previous release. A cluster
+/// below it first has to rise to it, for which a majority of the voters is enough.
+pub const LEVEL_MIN: u32 = LEVEL_12;
+
 /// From this level on, replicas store audit records and answers in groups.
 pub const GROUPED_RECORDS: u32 = 2;
 
@@ -51,7 +55,8 @@ pub const LEVEL_12: u32 = 12;
 /// The level of release 0.2.0.
 pub const LEVEL_13: u32 = 13;
 
-/// A command, stored field or rule that replicas of an earlier release do not know.
+/// A command, stored field or rule that replicas of an earlier release do not know. Those up to
+/// [`LEVEL_MIN`] remain because old log entries are applied by their old rules.
 ///
 /// Code checks for a feature with [`State::has`](crate::state::State::has) instead of comparing
 /// levels.
@@ -59,21 +64,9 @@ pub const LEVEL_13: u32 = 13;
 pub enum Feature {
     /// A sandbox keeps the account of its user's connection when the user connects another.
     KeptAccounts,
-    /// The allowed hosts of a sandbox.
-    AllowedHosts,
-    /// A route's own URL and headers, and base URLs with a query or plain HTTP.
-    ModelGateways,
-    /// `evermint apply`, its sets, and changes of clients.
-    Apply,
-    /// Rules, narrowings and lifetimes of sandboxes and their attachments.
-    Attachments,
-    /// Reads of clients are recorded in groups.
-    ClientReads,
     /// Scopes, accounts and tenants of connections, names of apps, refusals of non-expiring tokens,
     /// and events of recovery.
     ConnectionDetails,
-    /// Connectors and their connections.
-    Connectors,
     /// A mint in doubt records whether a journal may still supply the response, and is retried
     /// within the issuer's grace period.
     DoubtRecovery,
@@ -94,36 +87,14 @@ pub enum Feature {
     /// A retried proposal is refused if the stored result of its first attempt may have been
     /// dropped.
     ForgottenAnswers,
-    /// New material is on trial until it has minted.
-    GrantTrials,
-    /// Logins that a replica runs.
-    HostedLogins,
-    /// `Idempotency-Key` of the JSON API.
-    IdempotencyKeys,
-    /// Refreshes with the identity of a host or of the cluster, and the cluster's OpenID issuer.
-    Identities,
     /// Single-use assertions, rules that require a workspace, and revocation of a sandbox's
     /// identity tokens.
     IdentityGuards,
-    /// Keys as JWK, ID-JAG, and an issuer's own parameters in a federation.
-    MaterialForms,
     /// Fingerprints of refresh tokens hold across workspaces, cover unused ones, and outlast their
     /// provider.
     KnownTokens,
-    /// Labels of providers and clients.
-    Labels,
-    /// Logins that yield no refresh token.
-    LoginsWithoutRefreshToken,
-    /// The log is stored only in files, without a copy in sled.
-    LogFiles,
-    /// One command applies a whole change; providers are renamed, and objects change their set.
-    Plans,
-    /// What a profile says about narrowing, logins, its issuer and its API.
-    ProfileRules,
     /// Revocation accounts for values that were not minted or have expired.
     RevocationOfValues,
-    /// The access level `read-code` of attachments.
-    ReadCode,
     /// Logins of shared agents, and secrets of sandboxes.
     SharedAgents,
     /// Fingerprints of used-up refresh tokens.
@@ -141,15 +112,11 @@ pub enum Feature {
     ConnectionCleanup,
     /// The cluster's issuer records whether its next key was exported.
     KeyExports,
-    /// Webhooks and their events.
-    Webhooks,
     /// Refused material that is safe to send again is retried, and readers can bring a retry
     /// forward.
     RetriedRefusals,
     /// The state records jumps of the cluster clock, so that a wrong clock deletes nothing.
     ClockChanges,
-    /// Audit records name the person behind an OpenID subject.
-    CallerNames,
     /// A token that new material has replaced is kept, so that it can still be revoked.
     ReplacedTokens,
     /// The response of a mint in doubt supplies its refresh token even after a retry, and a
@@ -167,10 +134,6 @@ pub enum Feature {
     /// Audit records of routes, clients and profiles name their providers, and reads of secrets can
     /// be recorded late.
     CompleteRecords,
-    /// Commands that print a plain key, and reports of keys that an API refuses.
-    ApiKeys,
-    /// Rules of attachments for MCP tools, and `{*}` in their paths.
-    ToolRules,
     /// The `servers` of profiles, the server of a credential without a route, and the mark on a
     /// route whose credential was pinned.
     CredentialServers,
@@ -180,13 +143,9 @@ pub enum Feature {
     AtomicRefusals,
     /// The pauses between runs of a key's command grow while it fails or prints a refused key.
     RareCommandRuns,
-    /// Clients that are backends, and their sandboxes.
-    Backends,
     /// A single-use grant is refreshed early enough to outlast the wait for an absent owner, and the
     /// retry of a mint in doubt leaves time for a failure.
     EarlyRetries,
-    /// Connectors of a static type, whose connections are users' own API keys.
-    UserKeys,
     /// The id of an account is stored whole, and matches the masked ids of earlier releases.
     WholeAccountIds,
     /// A backend may add rules to an attachment that it may no longer make.
@@ -195,16 +154,10 @@ pub enum Feature {
     RoutineUserKeys,
     /// Refused calls and copied sandbox tokens displace no other security record.
     BoundedAlarms,
-    /// An Azure endpoint that is stored as the name of its resource keeps its cloud.
-    AzureClouds,
     /// A change of a connector reaches its connections in batches.
     BatchedReschedules,
     /// Records are stored and sent in compressed groups.
     PackedRecords,
-    /// Gateways tell the owner of a credential which readers are still waiting for it.
-    AnnouncedReaders,
-    /// People, and their personal tokens.
-    People,
     /// A refused connection that nobody reads waits for minutes before its first retry.
     RareConnectionRetries,
     /// A credential can leave its owner during the pause between two rounds of failover.
@@ -224,34 +177,18 @@ impl Feature {
     /// The level from which a cluster uses the feature.
     pub const fn level(self) -> u32 {
         match self {
-            Self::Apply
-            | Self::Attachments
-            | Self::ClientReads
-            | Self::Connectors
-            | Self::DoubtRecovery
+            Self::DoubtRecovery
             | Self::Draining
             | Self::ForgottenAnswers
-            | Self::GrantTrials
-            | Self::HostedLogins
-            | Self::IdempotencyKeys
             | Self::IdentityGuards
-            | Self::MaterialForms
-            | Self::Labels
-            | Self::LoginsWithoutRefreshToken
-            | Self::LogFiles
-            | Self::ProfileRules
             | Self::RevocationOfValues
-            | Self::SpentTokens
-            | Self::Webhooks => LEVEL_3,
-            Self::ReadCode
-            | Self::ConnectionDetails
+            | Self::SpentTokens => LEVEL_3,
+            Self::ConnectionDetails
             | Self::SharedAgents
-            | Self::Identities
             | Self::KnownTokens
             | Self::FairQueues
             | Self::RevocationRetries
             | Self::ReusedNarrowings
-            | Self::Plans
             | Self::TaskRecords => LEVEL_4,
             Self::Failover
             | Self::PendingAmendments
@@ -259,35 +196,21 @@ impl Feature {
             | Self::FailureKinds
             | Self::ConnectionCleanup
             | Self::KeyExports
-            | Self::Lineage
-            | Self::AllowedHosts
-            | Self::ModelGateways => LEVEL_5,
-            Self::RetriedRefusals
-            | Self::ClockChanges
-            | Self::CallerNames
-            | Self::ReplacedTokens => LEVEL_6,
+            | Self::Lineage => LEVEL_5,
+            Self::RetriedRefusals | Self::ClockChanges | Self::ReplacedTokens => LEVEL_6,
             Self::LateResponses
             | Self::PromptRefusals
             | Self::SuspendedSandboxes
             | Self::InvolvedRecords
             | Self::PinnedRoutes => LEVEL_7,
-            Self::CredentialServers | Self::CompleteRecords | Self::ApiKeys => LEVEL_8,
-            Self::StoredServers
-            | Self::ToolRules
-            | Self::AtomicRefusals
-            | Self::Backends
-            | Self::RareCommandRuns => LEVEL_9,
-            Self::EarlyRetries
-            | Self::UserKeys
-            | Self::WholeAccountIds
-            | Self::TightenedAttachments => LEVEL_10,
+            Self::CredentialServers | Self::CompleteRecords => LEVEL_8,
+            Self::StoredServers | Self::AtomicRefusals | Self::RareCommandRuns => LEVEL_9,
+            Self::EarlyRetries | Self::WholeAccountIds | Self::TightenedAttachments => LEVEL_10,
             Self::RoutineUserKeys
             | Self::BoundedAlarms
-            | Self::AzureClouds
             | Self::BatchedReschedules
-            | Self::PackedRecords
-            | Self::AnnouncedReaders => LEVEL_11,
-            Self::People | Self::RareConnectionRetries | Self::EarlyRounds => LEVEL_12,
+            | Self::PackedRecords => LEVEL_11,
+            Self::RareConnectionRetries | Self::EarlyRounds => LEVEL_12,
             Self::PromptRetries | Self::CountedLosses | Self::KeptAccounts | Self::Custody => {
                 LEVEL_13
             }

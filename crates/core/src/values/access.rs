@@ -165,12 +165,6 @@ impl AccessRules {
     pub fn restrict_tools(&self) -> bool {
         !self.allow_tools.is_empty() || !self.deny_tools.is_empty()
     }
-
-    /// Whether a path has [`SEGMENT`].
-    pub fn use_segments(&self) -> bool {
-        let mut patterns = self.allow.iter().chain(&self.deny);
-        patterns.any(|pattern| pattern.path.contains(SEGMENT))
-    }
 }
 
 impl FromStr for ToolPattern {

@@ -9,7 +9,7 @@ use evermint_core::credential::{RefreshConfig, Verdict};
 use evermint_core::mint::FailureClass;
 use evermint_core::refused_key::KeyOutcome;
 use evermint_core::strategy::{ReplayPolicy, Strategy};
-use evermint_core::version::{FEATURE_LEVEL, LEVEL_7, LEVEL_8};
+use evermint_core::version::{FEATURE_LEVEL, LEVEL_8};
 use evermint_core::webhook::EventType::{RefusalEnded, Refused};
 
 use crate::support::{World, token};
@@ -235,11 +235,4 @@ fn a_static_key_that_lacks_one_permission_causes_few_warnings() {
         w.wait(MINUTE / 3);
     }
     assert_eq!(waiting(&w, 1), [Refused, RefusalEnded].repeat(7));
-}
-
-#[test]
-fn the_previous_release_gets_neither_a_key_command_nor_the_new_events() {
-    for command in [configure("off", None), create(1, "default", &[Refused])] {
-        assert!(command.feature_level() > LEVEL_7);
-    }
 }

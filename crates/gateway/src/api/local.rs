@@ -144,9 +144,7 @@ impl LocalApi {
         let now = authenticator.replica.view.wall();
         let id_token = id_token.expose();
         let operator = provider.logged_in(id_token, client_id, nonce, now);
-        let operator = operator
-            .await?
-            .recordable_in(&authenticator.replica.latest());
+        let operator = operator.await?;
         Ok(LocalLogin::User(Arc::new(operator)))
     }
 }

@@ -221,9 +221,7 @@ impl Authenticator {
         let mut refused = error::unauthenticated("invalid token");
         if let Some(oidc) = &self.methods.oidc {
             match oidc.operator(token, self.replica.view.wall()).await {
-                Ok(verified) => {
-                    operator = Some(Arc::new(verified.recordable_in(&self.replica.latest())))
-                }
+                Ok(verified) => operator = Some(Arc::new(verified)),
                 // Not a token for operators.
                 Err(error) if error.reason == Reason::Unauthenticated => refused = error,
                 Err(error) => return Err(error),

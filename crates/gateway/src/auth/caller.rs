@@ -11,9 +11,7 @@ use evermint_core::client::OAuthClient;
 use evermint_core::id::{Position, ReplicaId, Workspace};
 use evermint_core::person::Person;
 use evermint_core::port::StateView;
-use evermint_core::state::State;
 use evermint_core::time::CalendarMs;
-use evermint_core::version::Feature;
 use evermint_proto::reason::Reason;
 
 use crate::auth::admin_token::AdminLogin;
@@ -90,14 +88,6 @@ pub enum AuthMethod {
 }
 
 impl Operator {
-    /// Leaves out what the audit trail cannot store at the cluster's feature level.
-    pub(crate) fn recordable_in(mut self, state: &State) -> Self {
-        if !state.has(Feature::CallerNames) {
-            self.display_name.clear();
-        }
-        self
-    }
-
     /// The operator that a certificate names; `None` if it contains no name.
     pub(crate) fn from_certificate(der: &[u8], rules: &[RoleRule]) -> Option<Self> {
         let (names, expires_at) = certificate::read(der)?;

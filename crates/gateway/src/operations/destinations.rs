@@ -19,7 +19,6 @@ use evermint_core::profile::catalog::Catalog;
 use evermint_core::profile::{Profile, Scope};
 use evermint_core::provider::{Provider, Route};
 use evermint_core::state::State;
-use evermint_core::version::Feature;
 use evermint_proto::reason::Reason;
 use evermint_proto::{Method as _, v1};
 
@@ -272,11 +271,7 @@ impl Operations {
         moves: &Moves,
         command: Command,
     ) -> Result<Written<bool>, Error> {
-        let is_alone = moves.edits.is_empty() && moves.based_on.is_empty();
-        if is_alone || !self.state().has(Feature::Plans) {
-            for edit in &moves.edits {
-                self.propose(permit, edit.clone()).await?;
-            }
+        if moves.edits.is_empty() && moves.based_on.is_empty() {
             return self.propose(permit, command).await;
         }
 

@@ -9,7 +9,6 @@ use std::time::Duration;
 use evermint_core::command::{Answer, ClaimIdempotencyKey, Command, Done, SettleIdempotencyKey};
 use evermint_core::idempotency::{ANSWER_MAX, CallEnd, IdempotencyId, KeyUse};
 use evermint_core::secret::Secret;
-use evermint_core::version::Feature;
 use evermint_proto::reason::Reason;
 use evermint_seal::KeyedRequest;
 use uuid::Uuid;
@@ -66,7 +65,6 @@ impl Operations {
         key: &[u8],
         request: &[u8],
     ) -> Result<Claim, Error> {
-        self.require_feature(Feature::IdempotencyKeys)?;
         let keyed = KeyedRequest::new(self.keyring(), &call.caller.to_string(), key, request);
         let keyed = keyed.map_err(|_| error::no_data_key())?;
         let id = keyed.id;

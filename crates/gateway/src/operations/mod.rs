@@ -220,7 +220,7 @@ impl Operations {
     async fn try_propose(&self, permit: &Permit, command: Command) -> Result<Answer, Error> {
         self.replica.admit_writer().await?;
         quotas::check(&self.quotas, &self.state(), &command)?;
-        if self.may_move_user_keys(&command) {
+        if Self::may_move_user_keys(&command) {
             return Box::pin(self.propose_unless_user_keys_move(permit, command)).await;
         }
         let proposer = &self.ports.proposer;

@@ -3,11 +3,10 @@
 use std::collections::BTreeMap;
 
 use evermint_core::credential::{Credential, RefreshConfig};
-use evermint_core::id::{CredentialId, Workspace};
+use evermint_core::id::CredentialId;
 use evermint_core::secret::{Sealed, Secret};
 use evermint_core::spent::Fingerprint;
 use evermint_core::state::State;
-use evermint_core::version::Feature;
 use evermint_seal::{Context, Keyring};
 
 use crate::error::{self, Error};
@@ -68,19 +67,17 @@ impl Sealer<'_> {
     }
 
     /// All *fingerprints* (keyed hashes) under which the cluster may know a refresh token. The
-    /// first is the one to store for a credential in `own_workspace`.
+    /// first is the one to store.
     pub(crate) fn fingerprints(
         self,
         state: &State,
-        own_workspace: &Workspace,
         config: &RefreshConfig,
         token: &Secret,
     ) -> Result<Vec<Fingerprint>, Error> {
-        // Before this feature, a fingerprint included the workspace. Such fingerprints may still be
-        // stored, so one is computed for each workspace that has tokens of the same token endpoint.
-        let current = (!state.has(Feature::KnownTokens)).then_some(own_workspace);
+        // Old stored fingerprints include the workspace,
+        // so one is computed for each workspace that has tokens of the same token endpoint.
         let earlier = state.spent_tokens().workspaces(config).map(Some);
-        let all = std::iter::once(current)
+        let all = std::iter::once(None)
             .chain(earlier)
             .map(|workspace| self.0.fingerprint(workspace, token));
         all.collect::<Result<_, _>>()

@@ -11,7 +11,7 @@ use jsonwebtoken::{Algorithm, EncodingKey, Header};
 use reqwest::StatusCode;
 use serde_json::json;
 
-use crate::clients::{ASSERTION, GRANT, HOUR, create, post, request, start, start_at_level};
+use crate::clients::{ASSERTION, GRANT, HOUR, create, post, request, start};
 use crate::harness::Harness;
 
 /// Creates a client with a key, and returns a function that signs assertions with a lifetime and a
@@ -82,19 +82,6 @@ async fn an_assertion_is_short_lived_and_works_once_in_the_whole_cluster() {
         }
     }
     assert!(!works(&second, &sign(120, Some("b"))).await);
-}
-
-#[tokio::test]
-async fn without_the_log_an_assertion_works_once_on_a_replica() {
-    let (harness, _) = start_at_level(1).await;
-    let sign = signer(&harness).await;
-    let upgrading = sign(300, Some("upgrading"));
-    assert!(works(&harness, &upgrading).await && !works(&harness, &upgrading).await);
-    assert!(harness.cluster.log().iter().all(|c| c.feature_level() == 1));
-    harness.finish_upgrade();
-    harness.cluster.cut_off();
-    let leaderless = sign(300, Some("leaderless"));
-    assert!(works(&harness, &leaderless).await && !works(&harness, &leaderless).await);
 }
 
 /// Waits for `count` records of reads, and returns their objects.

@@ -33,10 +33,6 @@ pub(crate) async fn start() -> (Harness, CredentialId) {
     with_token(Harness::start().await, HOUR).await
 }
 
-pub(crate) async fn start_at_level(level: u32) -> (Harness, CredentialId) {
-    with_token(Harness::at_level(level, config()).await, HOUR).await
-}
-
 async fn with_token(harness: Harness, lifetime: Duration) -> (Harness, CredentialId) {
     harness.provider("crm", "OTHER", "static").await;
     harness.refresh("crm", "CRM_TOKEN").await;

@@ -1,10 +1,9 @@
 //! Providers with an identity in place of a key (G24).
 
-use evermint_core::version::LEVEL_3;
 use evermint_proto::v1;
 use evermint_proto::v1::keys_client::KeysClient;
 
-use crate::harness::{Harness, config, strings};
+use crate::harness::{Harness, strings};
 
 /// A provider whose token exchange has the cluster's identity.
 pub(crate) fn provider(workspace: &str, name: &str) -> v1::CreateProviderRequest {
@@ -49,22 +48,6 @@ async fn sets(harness: &Harness, issuer: &str) -> bool {
         .set_cluster_identity(request)
         .await
         .is_ok()
-}
-
-#[tokio::test]
-async fn nothing_of_an_identity_is_stored_during_an_upgrade() {
-    let harness = Harness::at_level(LEVEL_3, config()).await;
-    let before = harness.cluster.log().len();
-    assert!(!sets(&harness, "https://id.example").await);
-    for identity in ["host", "cluster"] {
-        assert!(
-            create(&harness, "a", identity)
-                .await
-                .unwrap_err()
-                .contains("finish the upgrade")
-        );
-    }
-    assert_eq!(harness.cluster.log().len(), before);
 }
 
 #[tokio::test]

@@ -21,16 +21,12 @@ const READ: &str = "/evermint.v1.Providers/ListProviders";
 const WRITE: &str = "/evermint.v1.Sandboxes/CreateSandbox";
 
 async fn guarded(idp: &Arc<Idp>, oidc: Oidc) -> Harness {
-    guarded_at_level(evermint_core::version::FEATURE_LEVEL, idp, oidc).await
-}
-
-async fn guarded_at_level(level: u32, idp: &Arc<Idp>, oidc: Oidc) -> Harness {
     let config = Config {
         admin: Some(AdminToken::new(&Secret::from("the-operator"))),
         oidc: Some(oidc),
         ..config()
     };
-    Harness::with_web_at_level(level, config, Arc::clone(idp) as Arc<dyn Web>).await
+    Harness::with_web(config, Arc::clone(idp) as Arc<dyn Web>).await
 }
 
 fn with(mut claims: Value, name: &str, value: Value) -> Value {
@@ -368,9 +364,9 @@ async fn the_subject_of_an_operator_may_create_what_its_role_allows() {
 }
 
 #[tokio::test]
-async fn the_audit_trail_names_the_person_once_all_replicas_can_store_the_name() {
+async fn the_audit_trail_names_the_person() {
     let signer = Signer::new("k");
-    let harness = guarded_at_level(1, &Idp::new(&[&signer]), oidc()).await;
+    let harness = guarded(&Idp::new(&[&signer]), oidc()).await;
     let token = signer.sign(&with(claims("ops"), "email", json!("alice@corp.example")));
     let create = async |name: &str| {
         let request = v1::CreateSandboxRequest {
@@ -384,9 +380,7 @@ async fn the_audit_trail_names_the_person_once_all_replicas_can_store_the_name()
             .unwrap();
     };
 
-    create("before").await;
-    harness.finish_upgrade();
-    create("after").await;
+    create("task").await;
 
     let request = v1::ListAuditRequest {
         who: "alice@".to_owned(),
@@ -406,7 +400,7 @@ async fn the_audit_trail_names_the_person_once_all_replicas_can_store_the_name()
     );
     assert_eq!(
         fields,
-        [["oidc:alice", "alice@corp.example", "default/after"]]
+        [["oidc:alice", "alice@corp.example", "default/task"]]
     );
 }
 

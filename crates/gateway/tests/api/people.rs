@@ -7,7 +7,6 @@ use evermint_core::command::{Command, Refusal, RegisterReplica, RemovePerson, Up
 use evermint_core::id::{InstallationId, ReplicaId};
 use evermint_core::port::Proposer as _;
 use evermint_core::secret::Secret;
-use evermint_core::version::LEVEL_11;
 use evermint_gateway::{AdminToken, Config, REASON, ReadLimits};
 use evermint_proto::v1;
 use evermint_proto::v1::people_client::PeopleClient;
@@ -16,7 +15,7 @@ use serde_json::{Value, json};
 use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
 
-use crate::access::{guarded, guarded_at_level};
+use crate::access::guarded;
 use crate::calls::{by, sandbox_token};
 use crate::clients::http;
 use crate::harness::{Harness, config, credentials};
@@ -234,18 +233,12 @@ async fn a_token_expires_after_ninety_days_and_the_error_names_the_remedy() {
 }
 
 #[tokio::test]
-async fn nobody_is_added_without_authentication_or_beside_an_earlier_release() {
+async fn nobody_is_added_without_authentication() {
     let open = Harness::start().await;
-    let (mixed, _) = guarded_at_level(LEVEL_11).await;
-    for (harness, expected) in [(&open, "failed-precondition"), (&mixed, "feature-level")] {
-        let request = by(ADMIN, new_person("alice", "admin"));
-        let refused = people(harness).add_person(request).await.unwrap_err();
-        assert_eq!(reason(&refused), expected);
-        assert!(harness.cluster.committed().people.is_empty());
-    }
-
-    mixed.finish_upgrade();
-    add(&mixed, "alice", "admin").await;
+    let request = by(ADMIN, new_person("alice", "admin"));
+    let refused = people(&open).add_person(request).await.unwrap_err();
+    assert_eq!(reason(&refused), "failed-precondition");
+    assert!(open.cluster.committed().people.is_empty());
 }
 
 #[tokio::test]

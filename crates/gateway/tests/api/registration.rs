@@ -4,9 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use evermint_core::command::{AbandonTicket, Command, ConfigureRefresh, CreateProvider};
-use evermint_core::mint::{Failure, FailureClass};
 use evermint_core::port::StateView;
-use evermint_core::version::{FEATURE_LEVEL, LEVEL_3, LEVEL_4};
 use evermint_gateway::REASON;
 use evermint_proto::v1;
 use evermint_seal::Context;
@@ -159,136 +157,57 @@ async fn a_login_that_fails_leaves_the_grant_as_it_is() {
 
 #[tokio::test]
 async fn a_client_secret_is_replaced_after_a_running_mint_and_the_login_stays() {
-    for level in [FEATURE_LEVEL, 1] {
-        let harness = Harness::at_level(level, crate::harness::config()).await;
-        let login = v1::CreateProviderRequest {
-            credentials: credentials(&[("refresh_token", "of-alice"), ("client_secret", "old")]),
-            ..graph("")
+    let harness = Harness::start().await;
+    let login = v1::CreateProviderRequest {
+        credentials: credentials(&[("refresh_token", "of-alice"), ("client_secret", "old")]),
+        ..graph("")
+    };
+    create(&harness, login).await.unwrap();
+    let id = harness.credential("graph", "MS_GRAPH_ACCESS_TOKEN");
+    let material = || {
+        let state = harness.cluster.committed();
+        let sealed = &state.credentials[&id].refresh.as_ref().unwrap().material;
+        let open = |(name, sealed): (&String, _)| {
+            let opened = harness
+                .cluster
+                .keyring()
+                .open(&Context::material(&id, name), sealed);
+            (
+                name.clone(),
+                opened.unwrap().expose_str().unwrap().to_owned(),
+            )
         };
-        create(&harness, login).await.unwrap();
-        let id = harness.credential("graph", "MS_GRAPH_ACCESS_TOKEN");
-        let material = || {
-            let state = harness.cluster.committed();
-            let sealed = &state.credentials[&id].refresh.as_ref().unwrap().material;
-            let open = |(name, sealed): (&String, _)| {
-                let opened = harness
-                    .cluster
-                    .keyring()
-                    .open(&Context::material(&id, name), sealed);
-                (
-                    name.clone(),
-                    opened.unwrap().expose_str().unwrap().to_owned(),
-                )
-            };
-            sealed.iter().map(open).collect::<BTreeMap<_, _>>()
-        };
-        let update = |secret: &str| v1::UpdateProviderRequest {
-            name: "graph".to_owned(),
-            credentials: credentials(&[("client_secret", secret)]),
-            ..Default::default()
-        };
-        let ticket = harness.cluster.grant(&id);
-        let updating = tokio::spawn({
-            let mut providers = harness.providers();
-            let update = update("new");
-            async move { providers.update_provider(update).await }
-        });
-        tokio::time::sleep(Duration::from_millis(300)).await;
-        assert_eq!(material()["client_secret"], "old");
-        let ended = Command::AbandonTicket(AbandonTicket {
-            credential: id.clone(),
-            ticket,
-        });
-        harness.cluster.apply(ended);
-        updating.await.unwrap().unwrap();
-        assert_eq!(
-            material(),
-            strings(&[("refresh_token", "of-alice"), ("client_secret", "new")])
-        );
-
-        // Only a cluster that can return to the old client tries another one.
-        let other = v1::UpdateProviderRequest {
-            config: strings(&[("client_id", "another")]),
-            ..update("another")
-        };
-        match harness.providers().update_provider(other).await {
-            Ok(_) => assert_eq!(level, FEATURE_LEVEL),
-            Err(refused) => assert!(
-                level == 1 && refused.message().contains("feature level"),
-                "{refused:?}"
-            ),
-        }
-    }
-}
-
-#[tokio::test]
-async fn settings_wait_for_their_material_also_during_an_upgrade() {
-    for (level, is_accepted) in [
-        (LEVEL_3, false),
-        (LEVEL_3, true),
-        (LEVEL_4, false),
-        (LEVEL_4, true),
-        (FEATURE_LEVEL, false),
-        (FEATURE_LEVEL, true),
-    ] {
-        let harness = Harness::at_level(level, crate::harness::config()).await;
-        let cluster = &harness.cluster;
-        let first = v1::CreateProviderRequest {
-            credentials: credentials(&[("refresh_token", "first")]),
-            ..graph("")
-        };
-        create(&harness, first).await.unwrap();
-        let (id, hour) = (
-            harness.credential("graph", "MS_GRAPH_ACCESS_TOKEN"),
-            Duration::from_secs(3_600),
-        );
-        cluster.mint(&id, "old", hour);
-        let has_setting = || {
-            cluster.committed().providers[&id.provider]
-                .config
-                .contains_key("x-note")
-        };
-        let issuer = async {
-            while cluster.committed().credentials[&id].trial().is_none() {
-                tokio::time::sleep(Duration::from_millis(5)).await;
-            }
-            assert!(!has_setting());
-            let refusal = Failure {
-                class: FailureClass::GrantRefused,
-                cause: String::new(),
-                remedy: String::new(),
-                kind: Default::default(),
-                retry_after_ms: None,
-            };
-            if is_accepted {
-                cluster.mint(&id, "new", hour)
-            } else {
-                cluster.fail(&id, refusal)
-            }
-        };
+        sealed.iter().map(open).collect::<BTreeMap<_, _>>()
+    };
+    let update = |secret: &str| v1::UpdateProviderRequest {
+        name: "graph".to_owned(),
+        credentials: credentials(&[("client_secret", secret)]),
+        ..Default::default()
+    };
+    let ticket = harness.cluster.grant(&id);
+    let updating = tokio::spawn({
         let mut providers = harness.providers();
-        let update = providers.update_provider(v1::UpdateProviderRequest {
-            name: "graph".to_owned(),
-            config: strings(&[("x-note", "x")]),
-            credentials: credentials(&[("refresh_token", "second")]),
-            ..Default::default()
-        });
-        let (updated, _) = tokio::join!(
-            update,
-            tokio::time::timeout(Duration::from_secs(20), issuer)
-        );
-        assert_eq!(
-            (updated.is_ok(), has_setting()),
-            (is_accepted, is_accepted),
-            "{level}: {updated:?}"
-        );
-        assert!(
-            cluster
-                .log()
-                .iter()
-                .all(|command| command.feature_level() <= level)
-        );
-    }
+        let update = update("new");
+        async move { providers.update_provider(update).await }
+    });
+    tokio::time::sleep(Duration::from_millis(300)).await;
+    assert_eq!(material()["client_secret"], "old");
+    let ended = Command::AbandonTicket(AbandonTicket {
+        credential: id.clone(),
+        ticket,
+    });
+    harness.cluster.apply(ended);
+    updating.await.unwrap().unwrap();
+    assert_eq!(
+        material(),
+        strings(&[("refresh_token", "of-alice"), ("client_secret", "new")])
+    );
+
+    let other = v1::UpdateProviderRequest {
+        config: strings(&[("client_id", "another")]),
+        ..update("another")
+    };
+    harness.providers().update_provider(other).await.unwrap();
 }
 
 #[tokio::test]

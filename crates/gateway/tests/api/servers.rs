@@ -90,18 +90,6 @@ async fn older_data_keeps_its_server_through_the_first_change_after_the_upgrade(
     harness.providers().create_provider(provider).await.unwrap();
     harness.inference().set_route(route("a", "")).await.unwrap();
 
-    // Replicas of 0.1.7 cannot wait for the first key of a command.
-    let to_other_server = v1::UpdateProviderRequest {
-        name: "llm".to_owned(),
-        config: strings(&[("base_url", "https://other.example/v1")]),
-        refresh: Some(command("vault")),
-        ..Default::default()
-    };
-    let refused = harness.providers().update_provider(to_other_server).await;
-    assert_eq!(refused.unwrap_err().code(), Code::FailedPrecondition);
-    let log = harness.cluster.log();
-    assert!(log.iter().all(|command| command.feature_level() <= LEVEL_8));
-
     let before = destinations(&harness).await;
     harness.finish_upgrade();
     assert_eq!(destinations(&harness).await, before);

@@ -458,27 +458,6 @@ async fn a_revocation_ends_the_identity_tokens_that_exist_and_gives_them_no_othe
 }
 
 #[tokio::test]
-async fn during_an_upgrade_a_revocation_says_that_identity_tokens_remain() {
-    let (harness, signer) = crate::access::guarded_at_level(1).await;
-    let create = v1::CreateSandboxRequest {
-        workspace: A.to_owned(),
-        name: "box".to_owned(),
-        identity: Some(rule(PODS, "sub", "x")),
-        ..Default::default()
-    };
-    harness
-        .sandboxes()
-        .create_sandbox(by("the-operator", create))
-        .await
-        .unwrap();
-    let teams = Teams { harness, signer };
-    let refused = teams.revoke(A, "box").await.unwrap_err();
-    assert_eq!(refused.metadata().get(REASON).unwrap(), "feature-level");
-    teams.harness.finish_upgrade();
-    teams.revoke(A, "box").await.unwrap();
-}
-
-#[tokio::test]
 async fn the_issuer_of_a_rule_is_a_url() {
     let teams = Teams::start().await;
     for kind in [Kind::Client, Kind::Sandbox] {

@@ -5,7 +5,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use evermint_core::granted::{Account, ReportedAccount};
+use evermint_core::granted::Account;
 use evermint_core::secret::Secret;
 use serde_json::Value;
 
@@ -41,7 +41,7 @@ const NAMES: [&str; 9] = [
 ];
 
 /// The account in the ID token, in the answer's own fields, or in an access token that is a JWT.
-pub(crate) fn from_response(body: &[u8], redactor: &Redactor) -> Option<ReportedAccount> {
+pub(crate) fn from_response(body: &[u8], redactor: &Redactor) -> Option<Account> {
     let answer: Value = serde_json::from_slice(body).ok()?;
 
     // The account is stored and shown, so it must contain no secret of the request or the response.
@@ -63,12 +63,8 @@ pub(crate) fn from_response(body: &[u8], redactor: &Redactor) -> Option<Reported
         let id = text(document, ids)?;
         let name = text(document, &NAMES).unwrap_or_default();
         let name = new_tokens.clean_value(&redactor.clean_value(&name));
-        let account = |id: String| Account::new(&id, &name).or_else(|| Account::new(&id, ""));
-
-        Some(ReportedAccount {
-            whole: account(new_tokens.clean_value(&redactor.clean_value(&id)))?,
-            masked: account(new_tokens.clean(&redactor.clean(&id))),
-        })
+        let id = new_tokens.clean_value(&redactor.clean_value(&id));
+        Account::new(&id, &name).or_else(|| Account::new(&id, ""))
     };
     let in_token = |name: &str| account_in(&claims(answer[name].as_str()?)?, &["/sub"]);
 
@@ -123,10 +119,7 @@ mod tests {
             ),
             (json!({"id": "of-the-token", "id_token": "x"}), "", ""),
         ] {
-            assert_eq!(
-                find(answer).map(|found| found.whole),
-                Account::new(id, name)
-            );
+            assert_eq!(find(answer), Account::new(id, name));
         }
         let echoed = find(json!({"access_token": "canary-123456", "user_id": "canary-123456"}));
         assert!(!format!("{echoed:?}").contains("canary"));
@@ -144,10 +137,6 @@ mod tests {
 
         let found = from_response(answer.to_string().as_bytes(), &Redactor::default()).unwrap();
 
-        assert_eq!(&*found.whole.id, id);
-        assert_eq!(
-            &*found.masked.unwrap().id,
-            "https://login.salesforce.com/id/[redacted]EAA/0055g00000AbCdEAAV"
-        );
+        assert_eq!(&*found.id, id);
     }
 }

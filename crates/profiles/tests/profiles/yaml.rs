@@ -3,15 +3,13 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use evermint_core::command::{Command, ImportProfiles, UpdateProfile};
 use evermint_core::id::{CredentialKey, ProfileId};
 use evermint_core::profile::refusal::RefusalRule;
 use evermint_core::profile::{
     Api, AudienceOverride, Auth, Category, ConfigKey, Discovery, DiscoveryFile, Endpoint, Format,
-    MaterialSpec, Profile, ProfileCredential, RefreshSpec, Scope, Signing, TokenGrant, TokenUrl,
+    MaterialSpec, Profile, ProfileCredential, RefreshSpec, Signing, TokenGrant, TokenUrl,
 };
 use evermint_core::strategy::{ReplayPolicy, Strategy as Minting};
-use evermint_core::version::LEVEL_3;
 use evermint_profiles::{builtin, catalog, read, write, write_all};
 use proptest::collection::{btree_map, vec};
 use proptest::option;
@@ -533,35 +531,6 @@ fn a_refusal_has_to_be_told_from_a_success() {
             is_valid,
             "{rule}"
         );
-    }
-}
-
-#[test]
-fn rules_that_the_last_release_cannot_store_wait_for_the_feature_level() {
-    for (text, level) in [
-        ("", 1),
-        ("refusals: [{status: 403}]", LEVEL_3),
-        ("token_fields: [token]", LEVEL_3),
-        (
-            "servers: [{replaces: [crm.example]}]",
-            evermint_core::version::LEVEL_8,
-        ),
-        (
-            "credentials: [{name: t, refresh: {strategy: oauth2-refresh-token, login: {pkce: false}}}]",
-            LEVEL_3,
-        ),
-    ] {
-        let (scope, profile) = (Scope::Platform, parsed(&format!("id: a\n{text}\n")));
-        let import = Command::ImportProfiles(ImportProfiles {
-            scope: scope.clone(),
-            profiles: vec![profile.clone()],
-        });
-        let update = Command::UpdateProfile(UpdateProfile {
-            scope,
-            profile,
-            expected_version: None,
-        });
-        assert_eq!([import, update].map(|c| c.feature_level()), [level; 2]);
     }
 }
 

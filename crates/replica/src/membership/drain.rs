@@ -12,7 +12,6 @@ use evermint_core::doubt::answers_owed;
 use evermint_core::id::ReplicaId;
 use evermint_core::port::ProposeError;
 use evermint_core::time::millis;
-use evermint_core::version::Feature;
 use evermint_protocol::voters::VoterHealth;
 use tokio::time::Instant;
 
@@ -40,15 +39,11 @@ pub(crate) async fn run(
     by: Option<Origin>,
     replica: ReplicaId,
 ) -> Result<(), Error> {
-    let position = if local.views.state().has(Feature::Draining) {
-        let for_ms = millis(DRAIN_TIME);
-        let command = Command::DrainReplica(DrainReplica { replica, for_ms });
-        let answer = propose::propose_for(local, by, command).await?;
-        answer.outcome?;
-        answer.position
-    } else {
-        propose::read_index(local).await?
-    };
+    let for_ms = millis(DRAIN_TIME);
+    let command = Command::DrainReplica(DrainReplica { replica, for_ms });
+    let answer = propose::propose_for(local, by, command).await?;
+    answer.outcome?;
+    let position = answer.position;
 
     let until = Instant::now() + WAIT_MAX;
     loop {

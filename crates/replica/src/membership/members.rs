@@ -142,9 +142,7 @@ fn observe(
         let has_same_state = !local.views.digests().is_different(*id);
         Contact {
             last_contact,
-            caught_up: matches!(impairment, None | Some(Impairment::CannotSend))
-                && is_near(metrics, id.0)
-                && has_same_state,
+            caught_up: impairment.is_none() && is_near(metrics, id.0) && has_same_state,
         }
     };
 

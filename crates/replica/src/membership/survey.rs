@@ -19,7 +19,6 @@ use evermint_proto::replica::v1 as wire;
 use futures::future::{join, join_all};
 use prost::Message as _;
 use tokio::time::timeout;
-use tonic::Code;
 
 use crate::local::Local;
 use crate::membership::members;
@@ -61,8 +60,7 @@ pub(crate) struct Findings {
     pub(crate) standings: Vec<(String, wire::Standing)>,
 }
 
-/// What one peer has committed. A peer of an earlier release reports neither `history` nor
-/// `voters`.
+/// What one peer has committed.
 #[derive(Debug, Default)]
 pub(crate) struct PeerHistory {
     pub(crate) committed: Option<LogId>,
@@ -205,14 +203,6 @@ impl<'a> Survey<'a> {
                     voters: response.voters.into_iter().map(ReplicaId).collect(),
                     conflicts: response.conflicts,
                     our_address: response.caller_address,
-                }
-            }
-            Err(status) if status.code() == Code::Unimplemented => {
-                let end = self.log_end(replica, address).await.unwrap_or_default();
-                PeerHistory {
-                    committed: end.committed.map(from_wire),
-                    our_address: end.caller_address,
-                    ..PeerHistory::default()
                 }
             }
             Err(_) => return None,

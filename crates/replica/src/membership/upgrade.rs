@@ -2,7 +2,8 @@
 //!
 //! The feature level decides which commands and fields may be used. Each replica reports the
 //! highest level of its release in its heartbeats, so the leader raises the level by itself at the
-//! end of a rolling upgrade.
+//! end of a rolling upgrade. A cluster from before the previous release is upgraded with a full
+//! stop. If a rolling upgrade is tried, the new replica stops, and the old ones go on working.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,19 +11,33 @@ use std::time::Duration;
 use evermint_core::command::{Command, Proposal, RaiseFeatureLevel};
 use evermint_core::id::RequestId;
 use evermint_core::state::State;
-use evermint_protocol::membership::next_feature_level;
+use evermint_core::version::LEVEL_MIN;
+use evermint_protocol::membership::{can_rise_to_min, next_feature_level};
 use uuid::Uuid;
 
+use crate::error::Error;
 use crate::local::Local;
+use crate::membership::members;
 use crate::raft::propose;
 
 /// Interval between checks.
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// After this many checks at which a working cluster is below [`LEVEL_MIN`], the replica stops.
+const CHECKS_BELOW_MIN: u32 = 300;
 
 /// Raises the level while this replica leads, until it stops.
 pub(crate) async fn run(local: Arc<Local>) {
+    let mut checks_below_min = 0;
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
+        if is_below_min(&local).await {
+            checks_below_min += 1;
+        }
+        if checks_below_min >= CHECKS_BELOW_MIN {
+            return local.stop(&Error::NeedsFullStop);
+        }
+
         if local.leads()
             && next_level(&local, &local.views.state()).is_some()
             && let Ok(Err(error)) = tokio::time::timeout(local.timing.propose, raise(&local)).await
@@ -32,10 +47,22 @@ pub(crate) async fn run(local: Arc<Local>) {
     }
 }
 
+/// Whether the cluster is below [`LEVEL_MIN`]. A replica that is still catching up cannot tell.
+async fn is_below_min(local: &Local) -> bool {
+    local.stamper.feature_level() < LEVEL_MIN
+        && local.leader().is_some()
+        && propose::read_index(local)
+            .await
+            .is_ok_and(|position| local.views.state().meta.position >= position)
+}
+
 fn next_level(local: &Local, state: &State) -> Option<u32> {
     let levels = local.peer_status.each(|report| report.feature_level);
     let known = state.replicas.keys().map(|id| levels.get(id).copied());
-    next_feature_level(state.meta.feature_level, known)
+    let voters = members::voters(&local.metrics().membership_config);
+    next_feature_level(state.meta.feature_level, known).or_else(|| {
+        can_rise_to_min(state.meta.feature_level, &voters, &levels).then_some(LEVEL_MIN)
+    })
 }
 
 /// Proposes the next level. A replica that does not know the level stops at that entry, even if

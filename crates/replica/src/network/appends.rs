@@ -133,9 +133,6 @@ impl AppendLink {
     }
 
     /// Opens a stream.
-    ///
-    /// # Errors
-    /// `UNIMPLEMENTED` from a replica of release 0.1.1.
     pub(crate) async fn open(self, mut client: PeerClient) -> Result<AppendStream, Status> {
         let (requests, mut queue) = mpsc::channel(1);
         let messages = stream::poll_fn(move |context| queue.poll_recv(context));

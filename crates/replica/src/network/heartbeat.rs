@@ -28,7 +28,7 @@ use crate::membership::{members, progress, rejoin};
 use crate::mutex::lock;
 use crate::network::peer_status::{
     BackupStatus, HeartbeatReport, VERSION, health_from_wire, health_to_wire, impairment_from_wire,
-    impairment_to_wire, known_to_all, names, version_from_wire,
+    impairment_to_wire, names, version_from_wire,
 };
 use crate::network::peers::{PeerError, TrafficClass};
 use crate::raft::digests::{Differs, StateDigest};
@@ -204,8 +204,7 @@ fn request(local: &Local, to: ReplicaId) -> wire::HeartbeatRequest {
         digest_index: digest.index,
         digest: digest.sum,
         backups: Some(local.backups().to_wire()),
-        impairment: impairment_to_wire(impairment.map(known_to_all)).into(),
-        exact_impairment: impairment_to_wire(impairment).into(),
+        impairment: impairment_to_wire(impairment).into(),
         erase_up_to: local.erase_up_to.borrow().0,
     }
 }
@@ -243,8 +242,7 @@ fn result(local: &Local, from: ReplicaId, request: &wire::HeartbeatRequest) -> H
         && let Ok(session) = <[u8; 16]>::try_from(&request.session[..])
     {
         let session = SessionId(u128::from_be_bytes(session));
-        let exact = impairment_from_wire(request.exact_impairment());
-        let impairment = match exact.or(impairment_from_wire(request.impairment())) {
+        let impairment = match impairment_from_wire(request.impairment()) {
             None | Some(Impairment::Behind) if !progress::follower(local, from).answers => {
                 Some(Impairment::Unreachable)
             }

@@ -164,7 +164,7 @@ impl LeaseBook {
         })
     }
 
-    /// A follower has answered an append. One of release 0.1.1 sends no receipt.
+    /// A follower has answered an append.
     pub(crate) fn answered(&self, from: ReplicaId, receipt: Option<wire::Receipt>) {
         let now = self.clock.boot();
         {

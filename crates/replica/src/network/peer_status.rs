@@ -400,23 +400,7 @@ pub(crate) fn impairment_to_wire(impairment: Option<Impairment>) -> wire::Impair
         Some(Impairment::DiskFull) => wire::Impairment::DiskFull,
         Some(Impairment::JournalFails) => wire::Impairment::JournalFails,
         Some(Impairment::LostData) => wire::Impairment::LostData,
-        Some(Impairment::CannotSend) => wire::Impairment::CannotSend,
         Some(Impairment::CertificateExpired) => wire::Impairment::CertificateExpired,
-    }
-}
-
-/// Maps an impairment to one with the same effect that a leader of release 0.1.2 knows. That leader
-/// would ignore an unknown one.
-pub(crate) fn known_to_all(impairment: Impairment) -> Impairment {
-    match impairment {
-        Impairment::DiskFull | Impairment::JournalFails | Impairment::DiskHangs => {
-            Impairment::DiskHangs
-        }
-        Impairment::LostData | Impairment::Behind => Impairment::Behind,
-        Impairment::CannotSend | Impairment::CertificateExpired | Impairment::DiskCrawls => {
-            Impairment::DiskCrawls
-        }
-        Impairment::Unreachable => Impairment::Unreachable,
     }
 }
 
@@ -430,7 +414,6 @@ pub(crate) fn impairment_from_wire(impairment: wire::Impairment) -> Option<Impai
         wire::Impairment::DiskFull => Some(Impairment::DiskFull),
         wire::Impairment::JournalFails => Some(Impairment::JournalFails),
         wire::Impairment::LostData => Some(Impairment::LostData),
-        wire::Impairment::CannotSend => Some(Impairment::CannotSend),
         wire::Impairment::CertificateExpired => Some(Impairment::CertificateExpired),
     }
 }

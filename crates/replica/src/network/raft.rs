@@ -134,7 +134,6 @@ impl PeerLink {
             envelope: self.network.peer_status.envelope(self.to),
             vote: Some(vote_to_wire(request.vote)),
             last: request.last_log_id.map(to_wire),
-            is_transfer: request.leadership_transfer_from.is_some(),
             transfer_from: request.leadership_transfer_from.map(vote_to_wire),
         };
         let mut client = self.client(TrafficClass::Raft)?;
@@ -145,14 +144,7 @@ impl PeerLink {
         } else {
             timeout(APPEND_DEADLINE, client.vote(message)).await
         };
-        let response = match answer.map_err(appends::late)? {
-            // A replica of release 0.1.1 has no pre-vote. Count it as granted; that replica decides
-            // in the election itself.
-            Err(status) if is_pre_vote && status.code() == Code::Unimplemented => {
-                return Ok(VoteResponse::new(request.vote, None, true));
-            }
-            answer => answer?.into_inner(),
-        };
+        let response = answer.map_err(appends::late)??.into_inner();
         self.network
             .peer_status
             .set_wall(self.to, response.wall_ms, sent_at);
@@ -166,23 +158,14 @@ impl PeerLink {
     }
 
     async fn try_transfer(&self, request: TransferLeaderRequest<TypeConfig>) -> Result<(), Status> {
-        let envelope = self.network.peer_status.envelope(self.to);
-        let successor = *request.to_node_id();
         let message = wire::TransferLeaderRequest {
-            envelope: envelope.clone(),
+            envelope: self.network.peer_status.envelope(self.to),
             vote: Some(vote_to_wire(*request.from_leader())),
-            successor,
+            successor: *request.to_node_id(),
             last: request.last_log_id().copied().map(to_wire),
         };
         let mut client = self.client(TrafficClass::Raft)?;
-        match client.transfer_leader(message).await {
-            // A successor of release 0.1.1 knows only the older call `TakeOver`.
-            Err(status) if status.code() == Code::Unimplemented && successor == self.to.0 => {
-                let asked = client.take_over(wire::TakeOverRequest { envelope }).await;
-                asked.map(drop)
-            }
-            answer => answer.map(drop),
-        }
+        client.transfer_leader(message).await.map(drop)
     }
 
     async fn try_snapshot(
@@ -247,8 +230,6 @@ impl RaftNetworkV2<TypeConfig> for PeerLink {
                         let results = stream.send(input.boxed());
                         return Ok(results.map(|result| result.map_err(failed)).boxed());
                     }
-                    // A replica of release 0.1.1 gets one call for each append.
-                    Err(status) if status.code() == Code::Unimplemented => {}
                     Err(status) => {
                         // openraft's own backoff runs only when `input` is polled, which has not
                         // happened. So wait here.

@@ -172,7 +172,6 @@ async fn send(local: &Local, replica: ReplicaId, waiting: &[CredentialId], turne
         credentials: encode(&waiting).into(),
         turned_away: turned_away.into(),
     };
-    // Replicas before release 0.1.10 do not know this call.
     let sent = timeout(SEND_TIMEOUT, client.announce_readers(request)).await;
     if !matches!(sent, Ok(Ok(_))) {
         tracing::debug!(%replica, "cannot announce readers");

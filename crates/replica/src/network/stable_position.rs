@@ -89,8 +89,7 @@ async fn poll(local: &Local, position: Position) {
     }
 }
 
-/// Asks a lease holder to respond once it has applied `position`, and records the result. A replica
-/// of release 0.1.1 lacks this call, and reports its position with its next heartbeat.
+/// Asks a lease holder to respond once it has applied `position`, and records the result.
 async fn await_applied(local: &Local, holder: ReplicaId, position: Position) {
     if let Ok(mut client) = local.client(holder)
         && let Ok(response) = client.await_applied(request(local, holder, position)).await

@@ -15,6 +15,7 @@ use evermint_core::command::{Answer, Command, Proposal, Refusal};
 use evermint_core::forwarding;
 use evermint_core::id::{Position, ReplicaId, RequestId};
 use evermint_core::port::ProposeError;
+use evermint_core::version::LEVEL_MIN;
 use evermint_proto::replica::v1 as wire;
 use evermint_proto::replica::v1::proposal_outcome::Result as Proposed;
 use evermint_proto::replica::v1::read_index_response::Result as ReadAt;
@@ -83,6 +84,8 @@ pub(crate) async fn propose_for(
     command: Command,
 ) -> Result<Answer, ProposeError> {
     let needs = command.feature_level();
+    reach_level(local, needs.min(LEVEL_MIN)).await?;
+
     let state = local.views.state();
     let has = state.meta.feature_level;
     if needs > has {
@@ -136,6 +139,20 @@ pub(crate) async fn propose_for(
             .await
             .ok_or(error),
     }
+}
+
+/// Waits until the cluster has `level`. This must not end with a refusal, because the result of a
+/// mint is dropped if it is refused.
+async fn reach_level(local: &Local, level: u32) -> Result<(), ProposeError> {
+    let until = Instant::now() + local.timing.propose;
+    while local.stamper.feature_level() < level {
+        if Instant::now() >= until {
+            let problem = "the cluster is starting, or has a replica before 0.1.11";
+            return Err(ProposeError::Unavailable(problem.to_owned()));
+        }
+        tokio::time::sleep(RETRY_EVERY).await;
+    }
+    Ok(())
 }
 
 async fn attempt(local: &Local, leader: ReplicaId, proposal: Proposal) -> AttemptOutcome<Answer> {

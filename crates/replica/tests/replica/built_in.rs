@@ -459,7 +459,6 @@ async fn a_replica_speaks_for_itself_alone() {
             committed: false,
         }),
         last: None,
-        is_transfer: false,
         transfer_from: None,
     };
     let mut client = as_replica(&channel, 2);

@@ -11,7 +11,6 @@ use evermint_core::id::WebhookId;
 use evermint_core::port::{Proposer, StateView};
 use evermint_core::state::State;
 use evermint_core::time::{UnixMs, millis};
-use evermint_core::version::Feature;
 use evermint_core::webhook::{Event, EventType, Webhook};
 use evermint_failpoint::{Defect, has_defect};
 use evermint_gateway::{MemberRole, RaftStatus};
@@ -148,7 +147,7 @@ impl Courier {
                     cause,
                     retry_after_ms: millis(failure.retry_after),
                     is_gone: failure.is_gone,
-                    is_of_event: failure.is_of_event && state.has(Feature::FairQueues),
+                    is_of_event: failure.is_of_event,
                 });
                 break;
             }

@@ -32,6 +32,7 @@ pub(crate) fn explain(error: evermint_replica::Error, settings: &Settings) -> an
         }
         Error::Config(_) => return usage(error.to_string()),
         Error::Newer(_)
+        | Error::NeedsFullStop
         | Error::UnknownFormat(_)
         | Error::Differs
         | Error::Cloned(_)

@@ -80,7 +80,7 @@ fn listed_members() -> BTreeSet<String> {
             let name = section.trim_end_matches(']');
             let is_feature = FEATURES.contains(&format!("\n    {name},\n"));
             assert!(
-                is_feature || ["0.1.6", "not replicated"].contains(&name),
+                is_feature || ["0.1.11", "not replicated"].contains(&name),
                 "there is no feature {name}"
             );
         } else if let Some((owner, names)) = line.split_once(": ") {

@@ -11,7 +11,6 @@ use evermint_minter::{LoginError, RedirectUri};
 use evermint_process::exit::advised;
 use evermint_process::stdio::note;
 use evermint_proto::v1;
-use tonic::Code;
 use url::Url;
 
 use super::args::{Flow, LoginArgs};
@@ -28,9 +27,8 @@ const RETURN_TO: &str = "http://127.0.0.1/";
 /// The cluster's redirect URI; `None` if it hosts no logins.
 pub(super) async fn redirect_uri(client: &ClientContext) -> Result<Option<String>> {
     let request = v1::GetLoginSettingsRequest::default();
-    let settings = client.gateways.read_unless(Code::Unimplemented, request);
-    let uri = settings.await?.map(|settings| settings.redirect_uri);
-    Ok(uri.filter(|uri| !uri.is_empty()))
+    let uri = client.gateways.read(request).await?.redirect_uri;
+    Ok(Some(uri).filter(|uri| !uri.is_empty()))
 }
 
 pub(super) fn not_hosted() -> anyhow::Error {

@@ -98,12 +98,6 @@ pub struct Connector {
 }
 
 impl Connector {
-    /// Whether it has settings that need
-    /// [`ConnectionDetails`](crate::version::Feature::ConnectionDetails).
-    pub(crate) fn has_details(&self) -> bool {
-        !self.app_name.is_empty()
-    }
-
     /// Whether both have the same app name and addresses, that is, whether they differ at most in
     /// their keep-alive.
     pub fn looks_like(&self, other: &Self) -> bool {

@@ -21,7 +21,6 @@ use evermint_core::identity::Identity;
 use evermint_core::secret::Secret;
 use evermint_core::state::State;
 use evermint_core::time::UnixMs;
-use evermint_core::version::Feature;
 use evermint_proto::reason::Reason;
 use evermint_seal::Context;
 use serde_json::{Value, json};
@@ -136,7 +135,6 @@ impl Operations {
     async fn begin_issuer_change(&self, call: &Call) -> Result<(Permit, Arc<State>), Error> {
         let permit = call.require(Role::Admin, RoleTarget::Everywhere)?;
         let state = self.replica.read(true).await?;
-        self.require_feature(Feature::Identities)?;
         Ok((permit, state))
     }
 

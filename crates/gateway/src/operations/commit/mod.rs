@@ -7,14 +7,12 @@
 //! mint of one user's connection, the *canary*.
 
 pub(super) mod issuer;
-mod older_clusters;
 mod outcome;
 
 use std::time::Duration;
 
 use evermint_core::command::{ApplyPlan, Command};
 use evermint_core::id::Position;
-use evermint_core::version::Feature;
 use evermint_proto::reason::Reason;
 use tokio::time::Instant;
 use uuid::Uuid;
@@ -23,7 +21,7 @@ use self::issuer::Check;
 pub(crate) use self::outcome::PENDING;
 use self::outcome::TestOutcome;
 use super::plan::change::{ProviderChange, Subject};
-use super::plan::{self, CANARIES_MAX, Permissions, Planned, own_issuer};
+use super::plan::{self, Permissions, Planned, own_issuer};
 use super::{Operations, RETRY_EVERY, Written};
 use crate::auth::caller::{Call, Permit};
 use crate::auth::roles::{Role, RoleTarget};
@@ -132,7 +130,6 @@ impl Operations {
         }
 
         let mut conflicts = 0;
-        let mut canaries = 1;
         loop {
             // A dry run goes on, so that it can report the problem of each route.
             if let Some((name, error)) = planned.refused_routes.first()
@@ -154,25 +151,7 @@ impl Operations {
             match self.await_outcome(&planned, position, verification).await {
                 TestOutcome::Applied => {}
                 TestOutcome::Pending => planned.is_pending = true,
-                TestOutcome::Rejected(cause) => {
-                    // The canary's own grant may be at fault. A new plan prefers a canary that has
-                    // not failed.
-                    let may_retry = canaries < CANARIES_MAX
-                        && Box::pin(self.is_canary_broken(
-                            call,
-                            &permit,
-                            &planned,
-                            verification.until,
-                        ))
-                        .await?;
-                    if !may_retry {
-                        return Err(rejection(&planned, &cause));
-                    }
-
-                    canaries += 1;
-                    planned = self.fresh_plan(call, subject, &change).await?;
-                    continue;
-                }
+                TestOutcome::Rejected(cause) => return Err(rejection(&planned, &cause)),
             }
             Box::pin(self.remove_settled_note(&permit, &planned)).await;
             return Ok(Written {
@@ -200,10 +179,6 @@ impl Operations {
         if plan.steps().next().is_none() {
             return Ok(self.state().meta.position);
         }
-        if !self.state().has(Feature::Plans) {
-            return Box::pin(self.commit_in_steps(permit, plan)).await;
-        }
-
         let command = Command::ApplyPlan(Box::new(plan));
         Ok(self.propose(permit, command).await?.position)
     }

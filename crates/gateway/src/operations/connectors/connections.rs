@@ -22,7 +22,6 @@ use evermint_core::secret::Secret;
 use evermint_core::spent::REFRESH_TOKEN;
 use evermint_core::state::State;
 use evermint_core::time::{CalendarMs, millis};
-use evermint_core::version::Feature;
 use evermint_seal::Context;
 use uuid::Uuid;
 
@@ -170,9 +169,7 @@ impl Operations {
                 provider: id,
                 key: template.id.key.clone(),
             };
-            let fingerprints = self
-                .sealer()
-                .fingerprints(&state, workspace, &config, token)?;
+            let fingerprints = self.sealer().fingerprints(&state, &config, token)?;
 
             // Repeating an import must not bring back a user who has disconnected since.
             if state.was_disconnected(connector.id, &grant.user, &fingerprints) {
@@ -215,14 +212,12 @@ impl Operations {
         fields.finish(|| Some(()))?;
 
         // Only a plan can carry the fingerprints of the tokens, which the cluster then remembers.
-        let mut command = Command::ImportConnections(ImportConnections {
-            connector: connector.id,
-            grants: imported,
-        });
-        if state.has(Feature::KnownTokens) {
-            plan.edits.push(command);
-            command = Command::ApplyPlan(Box::new(plan));
-        }
+        plan.edits
+            .push(Command::ImportConnections(ImportConnections {
+                connector: connector.id,
+                grants: imported,
+            }));
+        let command = Command::ApplyPlan(Box::new(plan));
         if !command.fits_into_log() {
             let problem = "take more than 1 MiB once they are encrypted; send fewer at a time";
             return Err(error::invalid_field("grants", problem));

@@ -18,7 +18,6 @@ use evermint_core::priority::READER_WAIT;
 use evermint_core::provider::Sandbox;
 use evermint_core::state::State;
 use evermint_core::time::UnixMs;
-use evermint_core::version::Feature;
 use evermint_core::{bundle, derived};
 use futures::StreamExt as _;
 use tokio::time::Instant;
@@ -98,8 +97,7 @@ impl Operations {
         // it. Any other mint is requested once the credential says that it is time.
         let (state, now) = (self.state(), self.replica.now());
         let keep_alive = credential.due().filter(|_| credential.is_keep_alive());
-        let is_queued =
-            keep_alive.is_some_and(|(at, _)| at <= now) && state.has(Feature::FairQueues);
+        let is_queued = keep_alive.is_some_and(|(at, _)| at <= now);
         if !is_queued && !credential.is_wanted_at(&state, now) {
             let from = credential
                 .wanted_from(&state)

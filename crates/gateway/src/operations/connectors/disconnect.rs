@@ -7,7 +7,6 @@ use evermint_core::profile::refresh::RefreshRequest;
 use evermint_core::provider::Provider;
 use evermint_core::revocation::{End, Hold, Stage};
 use evermint_core::state::State;
-use evermint_core::version::Feature;
 
 use super::ConnectorName;
 use super::connections::credential_of;
@@ -133,6 +132,6 @@ impl Operations {
         let is_newer = current.token_url == stored.token_url
             && !current.revoke_url.is_empty()
             && (&current.revoke_url, current.revocation) != (&stored.revoke_url, stored.revocation);
-        (is_newer && state.has(Feature::RevocationRetries)).then_some(current)
+        is_newer.then_some(current)
     }
 }

@@ -20,7 +20,6 @@ use evermint_core::provider::Provider;
 use evermint_core::secret::Secret;
 use evermint_core::spent::REFRESH_TOKEN;
 use evermint_core::suggest;
-use evermint_core::version::Feature;
 use evermint_proto::reason::Reason;
 use tokio::time::Instant;
 use url::Url;
@@ -114,9 +113,6 @@ impl Operations {
         user: UserId,
         request: &LinkRequest,
     ) -> Result<Pending, Error> {
-        if request.shows_page || !(request.scopes.is_empty() && request.settings.is_empty()) {
-            self.require_feature(Feature::ConnectionDetails)?;
-        }
         let state = self.state();
         let found = self.profile_of(connector);
         let connection = state.connection(connector.id, &user);
@@ -187,13 +183,11 @@ impl Operations {
             Caller::Client(_) => StartPage::ForPreviews,
             _ => StartPage::UnlessRedirected,
         };
-        if state.has(Feature::ConnectionDetails) {
-            pending.choices = LinkChoices {
-                tenant,
-                added,
-                start,
-            };
-        }
+        pending.choices = LinkChoices {
+            tenant,
+            added,
+            start,
+        };
         Ok(pending)
     }
 
@@ -297,7 +291,7 @@ impl Operations {
         };
 
         let outcome = self.await_login(&credential, position).await;
-        if outcome.is_err() && self.state().has(Feature::ConnectionCleanup) {
+        if outcome.is_err() {
             // The failed connection may be the only sign that the issuer has deleted a dynamically
             // registered client. So register a new one now, before the connection is removed.
             drop(Box::pin(self.with_registered_client(call, &permit, connector, &user)).await);
@@ -384,9 +378,7 @@ impl Operations {
             user: user.clone(),
             id: credential.provider,
             is_new: known.is_none(),
-            granted: granted
-                .stored()
-                .filter(|_| state.has(Feature::ConnectionDetails)),
+            granted: granted.stored(),
             refresh: NewRefresh {
                 config,
                 material: self.sealer().seal_material(&credential, &secrets)?,

@@ -15,7 +15,6 @@ use evermint_core::port::{NewClient, Registration};
 use evermint_core::profile::login::setting;
 use evermint_core::provider::Provider;
 use evermint_core::state::State;
-use evermint_core::version::Feature;
 use evermint_proto::reason::Reason;
 use tokio::time::Instant;
 
@@ -107,7 +106,7 @@ impl Operations {
 
 /// Whether a mint has failed because the issuer does not know the connector's dynamic client.
 fn is_client_refused(state: &State, connector: &Provider, user: &UserId) -> bool {
-    if !state.has_dynamic_client(connector.id) || !state.has(Feature::PendingAmendments) {
+    if !state.has_dynamic_client(connector.id) {
         return false;
     }
 

@@ -13,7 +13,6 @@ use evermint_core::profile::tenant::Tenancy;
 use evermint_core::profile::{Profile, TokenUrl, template};
 use evermint_core::provider::Provider;
 use evermint_core::state::State;
-use evermint_core::version::Feature;
 
 use crate::error::{self, Error};
 use crate::operations::Operations;
@@ -27,8 +26,7 @@ pub(crate) fn tenancy<'p>(
     profile: &'p Profile,
     connector: &Provider,
 ) -> Tenancy<'p> {
-    if state.has(Feature::ConnectionDetails)
-        && let Some(template) = state.sole_credential(connector)
+    if let Some(template) = state.sole_credential(connector)
         && let Some(spec) = profile.spec_of(template)
         && let Some(refresh) = &template.refresh
     {

@@ -17,7 +17,6 @@ use evermint_core::provider::Provider;
 use evermint_core::secret::Secret;
 use evermint_core::state::State;
 use evermint_core::suggest;
-use evermint_core::version::Feature;
 use evermint_proto::reason::Reason;
 use evermint_seal::Context;
 use uuid::Uuid;
@@ -42,7 +41,6 @@ impl Operations {
         key: &Secret,
     ) -> Result<Written<Option<Arc<Provider>>>, Error> {
         let (permit, connector) = self.permitted_connector(call, named, Role::Editor).await?;
-        self.require_feature(Feature::UserKeys)?;
 
         // The first attempt saves a round trip to the leader. It is refused if this replica is
         // wrong about the user's connection.
@@ -89,12 +87,9 @@ impl Operations {
     }
 
     /// Whether a command stores a profile, or the settings of a connector for users' keys.
-    pub(in crate::operations) fn may_move_user_keys(&self, command: &Command) -> bool {
-        let state = self.state();
+    pub(in crate::operations) fn may_move_user_keys(command: &Command) -> bool {
         let is_for_keys = |update: &&UpdateConnector| update.connector.user_key.is_some();
-        state.has(Feature::UserKeys)
-            && (!stored_profiles(command).is_empty()
-                || connector_updates(command).iter().any(is_for_keys))
+        !stored_profiles(command).is_empty() || connector_updates(command).iter().any(is_for_keys)
     }
 
     /// Proposes a command, and fails if it would move the keys of a connector's users.

@@ -12,7 +12,6 @@ use evermint_core::command::{Command, DeleteProvider};
 use evermint_core::id::{Name, Workspace};
 use evermint_core::secret::Secret;
 use evermint_core::spent::REFRESH_TOKEN;
-use evermint_core::version::Feature;
 use evermint_proto::reason::Reason;
 use url::Url;
 
@@ -69,7 +68,6 @@ impl Operations {
         ttl: Option<Duration>,
     ) -> Result<Link, Error> {
         let permit = call.require(Role::Maintainer, &subject.workspace)?;
-        self.require_feature(Feature::HostedLogins)?;
         if let Some(ReturnTo { url, is_own: false }) = &return_to {
             let mut listed = self
                 .login

@@ -190,7 +190,6 @@ impl Operations {
 
     fn permit_change_of_people(&self, call: &Call) -> Result<Permit, Error> {
         let permit = call.require(Role::Admin, RoleTarget::Everywhere)?;
-        self.require_feature(Feature::People)?;
         Ok(permit)
     }
 }

@@ -9,23 +9,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use evermint_core::field::FieldError;
 use evermint_core::id::{CredentialKey, Workspace};
 use evermint_core::identity::{IDENTITY, Identity};
-use evermint_core::key_command;
 use evermint_core::profile::catalog::CatalogEntry;
 use evermint_core::profile::refresh::{Plan, RefreshRequest};
 use evermint_core::profile::{Profile, RefreshSpec};
 use evermint_core::provider::Provider;
 use evermint_core::spent::REFRESH_TOKEN;
 use evermint_core::strategy::Strategy;
-use evermint_core::version::Feature;
 
 use super::key_material;
 use super::long_lived::{material_text, public_text};
 use super::material::declared_name;
 use super::planner::Planner;
 use crate::validate::{RequestValidator, entry};
-
-/// The material with which an identity provider issues the assertion of a mint.
-const ID_JAG: &str = "idp_token_url";
 
 /// Whether a refresh has to come with its refresh token, or may wait for a login.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -93,15 +88,11 @@ impl Planner<'_> {
         };
 
         // Correct the profile's result for what it does not know: a private key stands for the
-        // client secret, an identity needs its subject, and an older cluster has no revocation
-        // rules.
+        // client secret, and an identity needs its subject.
         key_material::waive_secret(&mut plan);
         let refused = self.assign_subject(provider, &mut plan.config);
         plan.errors
             .extend(refused.map(|problem| FieldError::new(IDENTITY, problem)));
-        if !self.state.has(Feature::RevocationRetries) {
-            plan.config.drop_revocation_rules();
-        }
 
         // A profile cannot demand scopes of a credential that has minted without any.
         let stored = self
@@ -175,14 +166,7 @@ impl Planner<'_> {
             }
         }
 
-        let level = self.state.meta.feature_level;
-        if !self.state.has(Feature::MaterialForms)
-            && (public.contains_key(ID_JAG) || secrets.contains_key(ID_JAG))
-        {
-            let problem = "needs this version of Evermint on all replicas; finish the upgrade";
-            validator.problem(entry("material", ID_JAG), problem);
-        }
-        key_material::complete(level, declared, &mut public, &mut secrets);
+        key_material::complete(declared, &mut public, &secrets);
 
         RefreshRequest {
             material: public,
@@ -206,16 +190,6 @@ impl Planner<'_> {
         plan.config
             .material
             .retain(|name, _| !plan.placed.contains(name) || policy.takes(strategy, name));
-        if !self.state.has(Feature::MaterialForms) {
-            plan.errors.extend(newer_material(&plan));
-        }
-
-        if plan.config.is_key_command() && !self.state.has(Feature::ApiKeys) {
-            let problem = "needs Evermint 0.1.7 on all replicas; finish the upgrade";
-            plan.errors
-                .push(FieldError::new(key_command::FORMAT, problem));
-        }
-
         let awaits_login = token == RefreshToken::Optional
             && strategy.consumes_material()
             && !plan.secrets.contains_key(REFRESH_TOKEN);
@@ -242,23 +216,6 @@ impl Planner<'_> {
         validator.errors(errors);
         plan
     }
-}
-
-/// Replicas without [`Feature::MaterialForms`] do not take an issuer's own parameters for the
-/// strategies of a federation.
-fn newer_material(plan: &Plan) -> Option<FieldError> {
-    let is_federated = matches!(
-        plan.config.strategy,
-        Strategy::OAuth2JwtBearer | Strategy::OAuth2TokenExchange
-    );
-    let is_newer = |name: &&String| {
-        name.contains('.')
-            || name.ends_with("_field")
-            || ["grant_type", "request_format", "retry_header"].contains(&name.as_str())
-    };
-    let name = plan.config.material.keys().find(is_newer)?;
-    let problem = "needs feature level 3 with this strategy: upgrade all replicas first";
-    is_federated.then(|| FieldError::new(name, problem))
 }
 
 /// Names the field as in the request, which has material in a map.

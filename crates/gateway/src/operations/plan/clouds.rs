@@ -3,7 +3,6 @@
 
 use evermint_core::profile::refresh::RefreshRequest;
 use evermint_core::provider::Provider;
-use evermint_core::version::Feature;
 
 use super::planner::{Planner, host_of};
 use crate::error::{self, Error};
@@ -26,7 +25,6 @@ impl Planner<'_> {
         if known.any(|key| key.name == AZURE_DOMAIN)
             && is_changed
             && !self.has_user_keys()
-            && self.state.has(Feature::AzureClouds)
             && !self.unfolded_urls().is_empty()
         {
             // Only the URLs of the public cloud match the profile's template.

@@ -1,12 +1,10 @@
 //! Checks and merges what only connectors have.
 
-use evermint_core::command::Refusal;
 use evermint_core::connector::Connector;
 use evermint_core::destinations::{ALLOW_VENDOR_HOSTS, ProviderDestinations, Refreshes};
 use evermint_core::profile::login::setting;
 use evermint_core::profile::refresh::RefreshRequest;
 use evermint_core::provider::Provider;
-use evermint_core::version::Feature;
 
 use super::planner::Planner;
 use super::removals::Removals;
@@ -22,11 +20,6 @@ const KEEP_ALIVE_MS: u64 = 5 * DAY_MS;
 impl Planner<'_> {
     /// Checks that a change of a connector for users' keys has nothing of an OAuth app.
     pub(super) fn check_user_keys(&self) -> Result<(), Error> {
-        let (needs, has) = (Feature::UserKeys.level(), self.state.meta.feature_level);
-        if has < needs {
-            return Err(Refusal::FeatureLevel { needs, has }.into());
-        }
-
         let change = self.change;
         if let Some((chosen, key)) = self.chosen_variable().zip(self.user_key())
             && chosen != key

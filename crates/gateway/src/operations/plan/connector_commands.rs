@@ -8,24 +8,22 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use evermint_core::command::{
-    AmendConnector, AmendRefresh, ApplyPlan, Command, CreateConnector, CreateProvider, Rollout,
-    UpdateConnector,
+    AmendConnector, Command, CreateConnector, CreateProvider, Rollout, UpdateConnector,
 };
 use evermint_core::credential::{Credential, Refresh};
 use evermint_core::provider::Provider;
 use evermint_core::time::UnixMs;
-use evermint_core::version::Feature;
 
 use super::grant::{has_refresh_token, is_accepted};
 use super::intent::Unchanged;
 use super::planner::Planner;
 use super::refresh_commands::contested_secrets;
-use super::stages::{PlannedRefresh, Steps};
+use super::stages::Steps;
 use crate::error::{self, Error};
 use crate::operations::connectors::user_keys::check_server_stays;
 
 /// Maximum number of users whose connections test one change of a connector.
-pub(crate) const CANARIES_MAX: usize = 3;
+const CANARIES_MAX: usize = 3;
 
 /// The number of first users, and of recently minted ones, among whom the canaries are chosen.
 const CANDIDATES_MAX: usize = 1_000;
@@ -103,16 +101,8 @@ impl Planner<'_> {
             return Ok(steps);
         };
 
-        // The canaries are the connections that test the new client. A cluster without amendments
-        // stores the client first, and tests it in place.
+        // The canaries are the connections that test the new client.
         let canaries = self.canaries(stored)?;
-        if !self.state.has(Feature::PendingAmendments) {
-            command
-                .edits
-                .push(Command::UpdateConnector(Box::new(update)));
-            self.test_in_place(&canaries, new, command)?;
-            return Ok(steps);
-        }
 
         // There is no test if Evermint has registered the client itself, if the stored client only
         // returns, or if no connection could test it.
@@ -164,7 +154,7 @@ impl Planner<'_> {
     /// The connections that should test a changed client: those most likely to mint, best first. If
     /// there are none, the change applies without a test.
     fn canaries(&self, connector: &Provider) -> Result<Vec<(&Credential, &Refresh)>, Error> {
-        if self.change.skip_check || !self.state.has(Feature::Plans) {
+        if self.change.skip_check {
             return Ok(Vec::new());
         }
 
@@ -177,13 +167,7 @@ impl Planner<'_> {
                 && !self.state.has_former_client(credential)
         };
 
-        // Of a million users, look only at the first ones and at those who minted last. A cluster
-        // that tests in place has to find the connection of its last test, wherever that is.
-        let limit = if self.state.has(Feature::PendingAmendments) {
-            CANDIDATES_MAX
-        } else {
-            usize::MAX
-        };
+        // Of a million users, look only at the first ones and at those who minted last.
         let first = self
             .state
             .connections_of(connector.id, "")
@@ -195,20 +179,16 @@ impl Planner<'_> {
         let mut seen = BTreeSet::new();
         let mut candidates: Vec<_> = first
             .filter(is_fit)
-            .take(limit)
-            .chain(recent.filter(is_fit).take(limit))
+            .take(CANDIDATES_MAX)
+            .chain(recent.filter(is_fit).take(CANDIDATES_MAX))
             .filter(|credential| seen.insert(credential.id.provider))
             .filter_map(|credential| Some((&**credential, credential.refresh.as_ref()?)))
             .collect();
 
         // The best candidate is sorted last.
         candidates.sort_by_key(|(credential, refresh)| {
-            // Prefer the connection that `test_in_place` has used for an earlier change, so that
-            // this change replaces that test.
-            let is_testing = credential.waiting().is_some();
             (
                 is_ready(credential, refresh),
-                is_testing,
                 refresh.failures() == 0,
                 refresh.last_mint_at,
             )
@@ -223,46 +203,6 @@ impl Planner<'_> {
             }
         }
         Ok(canaries)
-    }
-
-    /// Copies the new client into one connection, which is how a cluster below feature level 5
-    /// tests it.
-    fn test_in_place(
-        &self,
-        canaries: &[(&Credential, &Refresh)],
-        new: &PlannedRefresh,
-        command: &mut ApplyPlan,
-    ) -> Result<(), Error> {
-        let Some((credential, refresh)) = canaries
-            .iter()
-            .find(|(credential, refresh)| is_ready(credential, refresh))
-        else {
-            return Ok(());
-        };
-
-        let earlier = refresh
-            .material
-            .keys()
-            .filter(|name| self.ports.policy.takes(refresh.config.strategy, name));
-        let amend = AmendRefresh {
-            credential: credential.id.clone(),
-            based_on: refresh.revision(),
-            config: refresh.config.following(&new.plan.config),
-            material: self
-                .sealer
-                .seal_material(&credential.id, &new.plan.secrets)?,
-            removed: earlier.cloned().collect::<BTreeSet<_>>(),
-            expires_at: None,
-            retries: false,
-            withdraws: false,
-        };
-
-        command
-            .refreshes
-            .push(Command::AmendRefresh(Box::new(amend)));
-        command.awaits.push(credential.id.clone());
-        command.tested.push(credential.id.clone());
-        Ok(())
     }
 }
 

@@ -13,7 +13,6 @@ use evermint_core::id::{CredentialId, CredentialKey};
 use evermint_core::provider::Provider;
 use evermint_core::secret::Secret;
 use evermint_core::suggest;
-use evermint_core::version::Feature;
 use evermint_seal::Context;
 
 use super::change::{PlainValue, SecretSource};
@@ -153,17 +152,6 @@ impl Planner<'_> {
         let mut warnings = Vec::new();
         for route in self.state.routes_of(stored) {
             let name = &route.name;
-            if route.credential.is_none()
-                && !self.state.has(Feature::PinnedRoutes)
-                && let Some((new, old)) = values.keys().next().zip(stored.credentials.first())
-                && new < old
-            {
-                warnings.push(format!(
-                    "route {name} uses the provider's first credential, which becomes {new}; to keep {old}, \
-                     set the route again with --credential-key {old}"
-                ));
-            }
-
             for key in route
                 .upstream
                 .headers

@@ -14,7 +14,6 @@ use evermint_core::profile::RefreshSpec;
 use evermint_core::profile::refresh::RefreshRequest;
 use evermint_core::provider::Provider;
 use evermint_core::strategy::Strategy;
-use evermint_core::version::Feature;
 
 use super::intent::Omitted;
 use super::material::{Sorted, declared_name, is_material};
@@ -248,11 +247,6 @@ impl Planner<'_> {
             });
         config.subject = Some(Box::new(subject.clone()));
 
-        if !self.state.has(Feature::Identities) {
-            return Some(
-                "needs this version of Evermint on all replicas; finish the upgrade".to_owned(),
-            );
-        }
         if identity == Identity::Host {
             return None;
         }

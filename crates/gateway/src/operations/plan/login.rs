@@ -18,7 +18,6 @@ use evermint_core::provider::Provider;
 use evermint_core::spent::REFRESH_TOKEN;
 use evermint_core::strategy::Strategy::OAuth2RefreshToken;
 use evermint_core::suggest;
-use evermint_core::version::Feature;
 use evermint_proto::reason::Reason;
 
 use super::grant::has_refresh_token;
@@ -149,11 +148,6 @@ impl Planner<'_> {
         if let Some(finished) = &self.change.exchanged {
             if finished.lacks_refresh_token && needs_refresh_token {
                 return Err(login_failed(NO_REFRESH_TOKEN));
-            }
-            if finished.lacks_refresh_token && !self.state.has(Feature::LoginsWithoutRefreshToken) {
-                return Err(login_failed(
-                    "the issuer returned no refresh token; request one, usually with --scope offline_access, or upgrade all replicas",
-                ));
             }
 
             for wanted in &lookups.wanted {

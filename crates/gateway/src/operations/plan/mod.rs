@@ -64,7 +64,6 @@ use evermint_core::time::CalendarMs;
 use evermint_proto::v1;
 
 use self::change::{ProviderChange, Subject};
-pub(crate) use self::connector_commands::CANARIES_MAX;
 use self::diff::{Diff, stopped_route};
 use self::intent::{Intent, LoginStep, Target, Unchanged};
 pub(crate) use self::planner::Permissions;

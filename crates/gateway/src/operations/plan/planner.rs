@@ -13,7 +13,6 @@ use evermint_core::profile::tenant::Tenancy;
 use evermint_core::provider::Provider;
 use evermint_core::state::State;
 use evermint_core::strategy::Strategy;
-use evermint_core::version::Feature;
 
 use super::change::ProviderChange;
 use super::intent::Intent;
@@ -128,7 +127,7 @@ impl<'a> Planner<'a> {
         provider: &Provider,
         material: &BTreeMap<String, String>,
     ) -> Tenancy<'_> {
-        if self.change.connector.is_none() || !self.state.has(Feature::ConnectionDetails) {
+        if self.change.connector.is_none() {
             return Tenancy::default();
         }
 

@@ -22,7 +22,6 @@ use evermint_core::provider::Provider;
 use evermint_core::spent::REFRESH_TOKEN;
 use evermint_core::strategy::Strategy::{self, OAuth2RefreshToken};
 use evermint_core::suggest;
-use evermint_core::version::Feature;
 use evermint_seal::refresh_token::USER_FILE;
 
 use super::check::RefreshToken;
@@ -413,7 +412,7 @@ impl Planner<'_> {
                     && alone.kept.is_empty()
                     && !omits_secrets
             });
-            if is_complete || !self.state.has(Feature::GrantTrials) {
+            if is_complete {
                 merged = self.with_own_proof(given, merged, &alone?);
             }
         }
@@ -591,7 +590,6 @@ impl Planner<'_> {
         // somebody logs in, but such an app must not replace a working grant. A login has one only
         // in its last step, and a connector never, because its users bring their own.
         let may_await_login = (self.intent.omitted == Omitted::Removed || old_strategy.is_some())
-            && self.state.has(Feature::Plans)
             && !known.is_some_and(|credential| credential.has_working_grant());
         let needs_token = match self.intent.login {
             Some(step) => step == LoginStep::Finish,

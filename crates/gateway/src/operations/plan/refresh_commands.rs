@@ -24,7 +24,6 @@ use evermint_core::login_material::LoginMaterial;
 use evermint_core::provider::Provider;
 use evermint_core::secret::Secret;
 use evermint_core::spent::{Fingerprint, REFRESH_TOKEN};
-use evermint_core::version::Feature;
 use evermint_proto::reason::Reason;
 use evermint_seal::refresh_token::{self, USER_FILE};
 
@@ -70,9 +69,7 @@ impl Planner<'_> {
             return Ok(None);
         };
 
-        let fingerprints = self
-            .sealer
-            .fingerprints(self.state, workspace, config, &token)?;
+        let fingerprints = self.sealer.fingerprints(self.state, config, &token)?;
         if let Some(problem) =
             known_elsewhere(self.state, workspace, &new.id, config, &fingerprints)
         {
@@ -111,7 +108,7 @@ impl Planner<'_> {
             return Ok(credential.pending_change());
         }
 
-        new.token = self.classify_token(credential, old, new)?;
+        new.token = self.classify_token(old, new)?;
 
         // A spent token stands for the stored one, which must not go to another endpoint.
         if new.is_moved && new.token == Token::Spent {
@@ -169,10 +166,7 @@ impl Planner<'_> {
         let is_complete = self.intent.omitted == Omitted::KeptIfNeeded
             && new.kept.is_empty()
             && !new.plan.secrets.is_empty();
-        let changes_only_timing = is_same_request
-            && *old.config != *config
-            && !is_complete
-            && self.state.has(Feature::GrantTrials);
+        let changes_only_timing = is_same_request && *old.config != *config && !is_complete;
 
         // A refresh without a grant is also amended if the change needs a test, or withdraws a
         // pending one. Supplying its stored material again normally replaces it, so that it mints
@@ -211,7 +205,6 @@ impl Planner<'_> {
         let config = &new.plan.config;
         !(config.strategy.has_long_lived_grant() || config.strategy.is_pushed() || new.is_moved)
             && config.outputs == old.config.outputs
-            && self.state.has(Feature::PendingAmendments)
     }
 
     /// Whether a request for the stored material withdraws a pending amendment. If so, this adds
@@ -335,12 +328,7 @@ impl Planner<'_> {
     }
 
     /// Compares the refresh token of a plan with those that the credential has or had.
-    fn classify_token(
-        &self,
-        credential: &Credential,
-        old: &Refresh,
-        new: &PlannedRefresh,
-    ) -> Result<Token, Error> {
+    fn classify_token(&self, old: &Refresh, new: &PlannedRefresh) -> Result<Token, Error> {
         let Some(given) = new.refresh_token() else {
             return Ok(Token::New);
         };
@@ -351,15 +339,10 @@ impl Planner<'_> {
         } else {
             USER_FILE
         };
-        let fingerprints = || {
-            self.sealer
-                .fingerprints(self.state, &credential.workspace, &old.config, &given)
-        };
+        let fingerprints = || self.sealer.fingerprints(self.state, &old.config, &given);
 
         Ok(if new.kept.contains(source) {
             Token::Kept
-        } else if !self.state.has(Feature::GrantTrials) {
-            Token::New
         } else if refresh_token::from_material(&new.stored)
             .is_some_and(|s| s.expose() == given.expose())
         {

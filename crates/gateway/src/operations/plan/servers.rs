@@ -8,14 +8,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use evermint_core::command::{ApplyPlan, Command, Refusal};
+use evermint_core::command::{ApplyPlan, Command};
 use evermint_core::destinations::{
     ALLOW_VENDOR_HOSTS, Draft, PairChange, ProviderEdit, Remark, SERVER_PREFIX, Supplied, listed,
     origin_of, server_setting,
 };
 use evermint_core::id::{CredentialId, CredentialKey, Name};
 use evermint_core::provider::{Provider, Route};
-use evermint_core::version::Feature;
 
 use super::intent::{LoginStep, Omitted};
 use super::names::replaced_by;
@@ -360,9 +359,7 @@ impl Planner<'_> {
         });
         let has_source = |key: &CredentialKey| steps.refreshes.iter().any(|new| new.id.key == *key);
         let ends_source = |edit: &Command| matches!(edit, Command::DeleteRefresh(_));
-        let lacks_server = |key: &CredentialKey| {
-            self.state.has(Feature::StoredServers) && stored.servers.get(key).is_none()
-        };
+        let lacks_server = |key: &CredentialKey| stored.servers.get(key).is_none();
 
         // A new value also belongs to an address that the request only repeats.
         let may_name_address = supplied.has_profile || supplied.settings.iter().any(is_evidence);
@@ -395,22 +392,6 @@ impl Planner<'_> {
             supplied.values.contains(&new.id.key) && gains(&new.id.key) && self.replaces_value(new)
         });
         let mut moved = Vec::from_iter(moved.map(|new| new.id.clone()));
-
-        if !self.state.has(Feature::StoredServers) {
-            // Earlier releases can wait only for a mint that replaces a refresh.
-            let has_refresh = |id: &CredentialId| {
-                let stored = self.state.credentials.get(id);
-                stored.is_some_and(|credential| credential.refresh.is_some())
-            };
-            if moved.iter().all(has_refresh) {
-                return Ok(Vec::new());
-            }
-            return Err(Refusal::FeatureLevel {
-                needs: Feature::StoredServers.level(),
-                has: self.state.meta.feature_level,
-            }
-            .into());
-        }
 
         let command = &mut steps.command;
         for id in &moved {

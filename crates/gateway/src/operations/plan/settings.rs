@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use evermint_core::command::Refusal;
 use evermint_core::destinations::{ALLOW_VENDOR_HOSTS, SERVER_PREFIX, server_setting};
 use evermint_core::id::CredentialKey;
 use evermint_core::identity::Identity;
@@ -12,7 +11,6 @@ use evermint_core::provider::Provider;
 use evermint_core::suggest;
 use evermint_core::suggestion::inert;
 use evermint_core::upstream::UpstreamUrl;
-use evermint_core::version::Feature;
 
 use super::names::{is_setting, unknown_credential, unknown_setting};
 use super::planner::Planner;
@@ -113,14 +111,6 @@ impl Planner<'_> {
             {
                 url.check_plain_http(&self.ports.http_networks)
                     .map_err(|problem| error::invalid_field(&entry("config", name), problem))?;
-
-                if !self.state.has(Feature::ModelGateways) {
-                    return Err(Refusal::FeatureLevel {
-                        needs: Feature::ModelGateways.level(),
-                        has: self.state.meta.feature_level,
-                    }
-                    .into());
-                }
             }
         }
         Ok(())

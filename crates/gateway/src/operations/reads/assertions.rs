@@ -47,7 +47,7 @@ impl Operations {
             .view
             .staleness()
             .is_some_and(|s| s < LEADER_WAIT);
-        if !has_leader || command.feature_level() > self.state().meta.feature_level {
+        if !has_leader {
             return Ok(());
         }
 

@@ -13,7 +13,6 @@ use evermint_core::command::{Command, RecordClientReads};
 use evermint_core::id::{ClientId, CredentialId};
 use evermint_core::provider::Provider;
 use evermint_core::time::UnixMs;
-use evermint_core::version::Feature;
 
 use crate::auth::caller::Permit;
 use crate::operations::Operations;
@@ -124,17 +123,8 @@ impl Operations {
     }
 
     async fn write_client_reads(&self, due_by: UnixMs) {
-        if !self.state().has(Feature::ClientReads) {
-            return;
-        }
-
         for batch in self.client_reads.due(due_by).chunks(READS_MAX) {
-            let (keys, mut reads) = self.client_reads.reads(batch);
-            if !self.state().has(Feature::InvolvedRecords) {
-                for (_, group) in &mut reads {
-                    group.provider_id = None;
-                }
-            }
+            let (keys, reads) = self.client_reads.reads(batch);
 
             let counts: Vec<_> = reads.iter().map(|(_, reads)| reads.count).collect();
             let command = Command::RecordClientReads(RecordClientReads { reads });

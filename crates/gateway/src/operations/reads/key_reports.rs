@@ -14,7 +14,6 @@ use evermint_core::profile::catalog::CatalogEntry;
 use evermint_core::refused_key::{self, KeyOutcome};
 use evermint_core::suggest;
 use evermint_core::time::Stamp;
-use evermint_core::version::Feature;
 
 use crate::auth::caller::Permit;
 use crate::login_advice::advice_for_programs;
@@ -113,9 +112,6 @@ impl Operations {
         outcome: KeyOutcome,
     ) -> Option<Credential> {
         let state = self.state();
-        if !state.has(Feature::ApiKeys) {
-            return None;
-        }
         let stamp = Stamp {
             at: self.replica.now(),
             position: state.meta.position,

@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use evermint_core::audit::Origin;
 use evermint_core::command::{Command, RecordLateRead};
-use evermint_core::version::Feature;
 
 use crate::operations::Operations;
 
@@ -25,7 +24,7 @@ pub(crate) struct UnrecordedReads(Mutex<VecDeque<Arc<OperatorRead>>>);
 
 struct OperatorRead {
     by: Origin,
-    /// The command of the first attempt, which clusters of all feature levels know.
+    /// The command of the first attempt.
     command: Command,
     /// The form for later attempts, which also records the time of the read. `None` if the provider
     /// or the sandbox was deleted during the read.
@@ -115,10 +114,8 @@ impl Operations {
     async fn write_operator_reads(&self) {
         while let Some(read) = self.unrecorded_reads.oldest() {
             let command = match &read.late {
-                Some(late) if self.state().has(Feature::CompleteRecords) => {
-                    Command::RecordLateRead(Box::new(late.clone()))
-                }
-                Some(_) | None => read.command.clone(),
+                Some(late) => Command::RecordLateRead(Box::new(late.clone())),
+                None => read.command.clone(),
             };
 
             // Unlike a caller's write, the record cannot go to another replica, so it is proposed

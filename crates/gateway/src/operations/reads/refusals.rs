@@ -9,7 +9,6 @@ use evermint_core::doubt::deferred_retry;
 use evermint_core::login_material::LoginMaterial;
 use evermint_core::refused_token::CONFIRM_AFTER;
 use evermint_core::spent::REFRESH_TOKEN;
-use evermint_core::version::Feature;
 use tokio::time::Instant;
 
 use super::bundles::mint_early;
@@ -36,12 +35,10 @@ impl Operations {
         }
 
         // A login that gave only an access token cannot be refreshed.
-        let is_irreplaceable = self.state().has(Feature::ConnectionDetails) && {
-            let material = self.sealer().open_material(credential)?;
-            material.get(REFRESH_TOKEN).is_some_and(|token| {
-                matches!(LoginMaterial::parse(token), LoginMaterial::AccessToken(_))
-            })
-        };
+        let material = self.sealer().open_material(credential)?;
+        let is_irreplaceable = material.get(REFRESH_TOKEN).is_some_and(|token| {
+            matches!(LoginMaterial::parse(token), LoginMaterial::AccessToken(_))
+        });
         let early = if is_irreplaceable {
             Early::Irreplaceable
         } else {

@@ -51,18 +51,6 @@ impl<'s> Stored<'s> {
         })
     }
 
-    /// Whether the command line of release 0.1.2 can write it into a file.
-    pub(crate) fn is_known_to_release_0_1_2(self, state: &State) -> bool {
-        match self {
-            Self::Provider(provider) => provider.is_plain(),
-            Self::Client(client) => {
-                client.connector(state).is_none() && client.config.backend.is_none()
-            }
-            Self::Webhook(_) => false,
-            Self::Profile(_) | Self::Route(_) | Self::Sandbox(_) => true,
-        }
-    }
-
     pub(crate) fn key(self) -> Key {
         match self {
             Self::Profile(p) => Key::Profile(p.scope.clone(), p.profile.id.clone()),

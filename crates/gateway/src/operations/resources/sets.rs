@@ -11,7 +11,6 @@ use evermint_core::command::{Answer, AssignSet, Command, CreateForSet};
 use evermint_core::port::{ProposeError, Proposer};
 use evermint_core::profile::Scope;
 use evermint_core::record::Key;
-use evermint_core::version::Feature;
 use evermint_proto::reason::Reason;
 
 use super::Stored;
@@ -102,7 +101,6 @@ impl Operations {
             Role::Editor
         };
         let permit = call.require(role, scope)?;
-        self.require_feature(Feature::Plans)?;
         self.propose(&permit, Command::AssignSet(command))
             .await
             .map(drop)

@@ -84,7 +84,6 @@ impl Operations {
         let mut seen_sandboxes = State::default().sandboxes;
         let mut seen_clients = State::default().clients;
         let mut seen_changes = ClockChanges::default();
-        let mut seen_level = 0;
         let mut next_expiry = None;
         loop {
             tokio::time::sleep(EXPIRY_CHECK).await;
@@ -94,9 +93,7 @@ impl Operations {
             if !seen_sandboxes.ptr_eq(&state.sandboxes)
                 || !seen_clients.ptr_eq(&state.clients)
                 || seen_changes != state.meta.clock_changes
-                || seen_level != state.meta.feature_level
             {
-                seen_level = state.meta.feature_level;
                 seen_sandboxes = state.sandboxes.clone();
                 seen_clients = state.clients.clone();
                 seen_changes.clone_from(&state.meta.clock_changes);

@@ -209,16 +209,6 @@ impl Operations {
         let id = sandbox.id;
         let command = Command::RevokeSandboxTokens(RevokeSandboxTokens { id });
         let written = self.propose(&permit, command).await?;
-
-        // Below the feature level that can revoke identity tokens, `revoked_at` stays unset.
-        let sandbox = written.state.sandboxes.get(&id);
-        if sandbox.is_some_and(|s| s.identity.is_some() && s.revoked_at.is_none()) {
-            return Err(error::new(
-                Reason::FeatureLevel,
-                "the tokens that the cluster signed are revoked, but identity tokens work until all replicas \
-                 run the new version; repeat the command then, or delete the sandbox",
-            ));
-        }
         Ok(written)
     }
 

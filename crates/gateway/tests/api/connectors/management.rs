@@ -291,18 +291,3 @@ async fn a_deletion_revokes_the_grant_with_the_newest_secret_and_loses_none_in_v
         ]
     );
 }
-
-#[tokio::test]
-async fn during_an_upgrade_there_are_no_connectors_and_no_links() {
-    let harness = Harness::at_level(1, config()).await;
-    let mut connectors = ConnectorsClient::new(harness.channel.clone());
-    let created = connectors.create_connector(request("calendar")).await;
-    assert!(created.unwrap_err().message().contains("feature level 3"));
-    let link = write(
-        &harness,
-        Method::POST,
-        "/v1/providers/crm/links",
-        &json!({}),
-    );
-    refused(send(link).await, 409, "feature-level");
-}

@@ -3,8 +3,6 @@
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
-use evermint_core::version::Feature;
-
 use super::backends::Product;
 use super::*;
 use crate::harness::seeds;
@@ -368,7 +366,7 @@ async fn no_sequence_of_commands_sends_a_stored_key_to_another_host() {
 #[tokio::test]
 async fn an_exported_connector_is_applied_without_a_change() {
     let p = Product::start().await;
-    let path = "/v1/resources?all_kinds=true";
+    let path = "/v1/resources";
     let exported = done(p.world.admin(Method::GET, path, Value::Null).await);
     assert!(!exported.to_string().contains("live-"), "{exported}");
     let resources = exported["resources"].as_array().unwrap();
@@ -387,14 +385,6 @@ async fn an_exported_connector_is_applied_without_a_change() {
         "{applied}"
     );
     assert_eq!(p.world.harness.cluster.log().len(), written, "{applied}");
-}
-
-#[tokio::test]
-async fn during_an_upgrade_there_are_no_connectors_for_keys() {
-    let harness = Harness::at_level(Feature::UserKeys.level() - 1, config()).await;
-    let body = json!({"name": "keys", "type": "openai"});
-    let created = send(write(&harness, Method::POST, "/v1/connectors", &body)).await;
-    refused(created, 409, "feature-level");
 }
 
 #[tokio::test]

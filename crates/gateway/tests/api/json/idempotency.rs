@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::{ok, send, write};
 use crate::access::guarded;
-use crate::clients::{start, start_at_level};
+use crate::clients::start;
 use crate::harness::Harness;
 use crate::idp::claims;
 
@@ -133,12 +133,4 @@ async fn an_answer_is_repeated_only_for_its_caller_while_it_has_the_role() {
         "role-missing"
     );
     assert_eq!(create(&signer.sign(&editor)).await.0, StatusCode::OK);
-}
-
-#[tokio::test]
-async fn a_key_is_refused_while_replicas_of_the_last_release_may_run() {
-    let (harness, _) = start_at_level(1).await;
-    let (_, error) = send(client(&harness, "k", "ci")).await;
-    assert_eq!(error["error"], "feature-level");
-    assert!(harness.cluster.committed().clients.is_empty());
 }

@@ -7,7 +7,6 @@
 //! documents each call.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use evermint_core::encoding::decode;
 use evermint_core::id::{Position, ReplicaId};
@@ -271,24 +270,6 @@ impl Replica for ServerState {
         Ok(Response::new(survey::respond(local, &request)))
     }
 
-    async fn take_over(
-        &self,
-        request: Request<wire::TakeOverRequest>,
-    ) -> Result<Response<wire::Empty>, Status> {
-        let (_, extensions, request) = request.into_parts();
-        let envelope = request.envelope.as_ref();
-        let local = self.authorize(&extensions, envelope, MessageKind::Call)?;
-        let from = request.envelope.as_ref().map(|e| ReplicaId(e.from));
-        if from != local.leader() {
-            return Err(Status::failed_precondition("the sender is not the leader"));
-        }
-        if !local.trust.is_complete() {
-            return Err(lacks_data());
-        }
-        local.raft.trigger().elect(false).await.map_err(stopped)?;
-        Ok(Response::new(wire::Empty {}))
-    }
-
     async fn share(
         &self,
         request: Request<wire::ShareRequest>,
@@ -398,7 +379,7 @@ impl ServerState {
         let vote = VoteRequest {
             vote: vote_from_wire(present(request.vote, "vote")?),
             last_log_id: request.last.map(from_wire),
-            leadership_transfer_from: transferring_leader(local, &request),
+            leadership_transfer_from: request.transfer_from.map(vote_from_wire),
         };
 
         let response = if is_pre_vote {
@@ -414,19 +395,6 @@ impl ServerState {
             wall_ms: local.clock.wall().0,
         }))
     }
-}
-
-/// The vote of the leader that has chosen this candidate as its successor, if one has.
-fn transferring_leader(local: &Local, request: &wire::VoteRequest) -> Option<Vote> {
-    if let Some(leader) = request.transfer_from {
-        return Some(vote_from_wire(leader));
-    }
-
-    // A successor before release 0.1.6 does not name the leader, so assume the one that this
-    // replica follows. One of release 0.1.1 does not even mark its request, so assume a transfer
-    // while this leader is shutting down.
-    let hands_over = local.leads() && local.draining.load(Ordering::Relaxed);
-    (request.is_transfer || hands_over).then(|| local.metrics().vote)
 }
 
 /// Waits until everything that Raft has accepted so far is on the disk.

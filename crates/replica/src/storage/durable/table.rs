@@ -83,17 +83,6 @@ impl Table {
         self.commit(staged)
     }
 
-    /// Adds records whose keys are new. All are added, or none.
-    pub(crate) fn append(&self, records: Vec<(Vec<u8>, Vec<u8>)>) -> Result<(), StoreError> {
-        let mut batch = sled::Batch::default();
-        for (key, value) in records {
-            for (chunk_key, bytes) in chunk::split(&self.label, &key, &value) {
-                batch.insert(chunk_key, bytes);
-            }
-        }
-        self.commit(Staged(batch))
-    }
-
     /// Prepares changes for `commit`, and updates `digest` as if they were applied.
     pub(crate) fn stage(
         &self,

@@ -23,6 +23,8 @@ use evermint_core::state::State;
 use evermint_core::time::{CalendarMs, UnixMs};
 use evermint_sim::rng::SeededRng;
 
+use evermint_core::version::LEVEL_MIN;
+
 use crate::coverage::Coverage;
 use crate::recording::Recording;
 use crate::step::Step;
@@ -114,10 +116,11 @@ impl Walk<'_> {
         }
     }
 
-    /// Applies a command, unless no cluster would propose it at the current level.
+    /// Applies a command, unless it is too new for the current level. Below [`LEVEL_MIN`], this
+    /// also applies commands that no cluster would have proposed there.
     fn propose(&mut self, command: Command) {
         self.coverage.note(&command);
-        if command.feature_level() > self.state().meta.feature_level {
+        if command.feature_level() > self.state().meta.feature_level.max(LEVEL_MIN) {
             return;
         }
 

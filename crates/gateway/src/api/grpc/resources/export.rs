@@ -58,15 +58,6 @@ pub(super) fn page(
         .collect();
     rest.sort_unstable_by_key(|stored| stored.place());
 
-    // An older client cannot write all kinds. The first page names the objects that it does not
-    // get.
-    let omitted = rest.extract_if(.., |stored| {
-        !(request.all_kinds || stored.is_known_to_release_0_1_2(&state))
-    });
-    let omitted = omitted.map(Stored::place).filter(|_| after.is_none());
-    let omitted = omitted
-        .map(|(workspace, kind, name)| format!("{kind} {workspace}/{name}"))
-        .collect();
     let (listed, _) = PageRequest::<()>::new(None, request.page_size).take(rest.iter().copied());
     let mut resources = Vec::new();
     let mut bytes = 0;
@@ -85,7 +76,7 @@ pub(super) fn page(
     Ok(v1::ExportResourcesResponse {
         resources,
         next_page_token,
-        omitted,
+        ..Default::default()
     })
 }
 

@@ -12,7 +12,6 @@ use evermint_core::id::Workspace;
 use evermint_core::profile::Scope;
 use evermint_core::spent::index_key;
 use evermint_core::strategy::ReplayPolicy;
-use evermint_core::version::Feature;
 use evermint_proto::reason::Reason;
 use evermint_proto::v1::resource_result::Action;
 use evermint_proto::v1::resources_server::Resources;
@@ -66,7 +65,6 @@ impl Resources for Services {
 
         call.require(Role::Maintainer, &workspace)?;
         self.operations.replica.catch_up().await?;
-        self.operations.require_feature(Feature::Apply)?;
         let compares = request.dry_run && request.compare;
         let operations = Arc::new(if compares {
             self.operations.on_preview()

@@ -10,7 +10,6 @@ use evermint_core::destinations::Draft;
 use evermint_core::id::{CredentialKey, Name, ProviderId};
 use evermint_core::provider::{Provider, Route};
 use evermint_core::state::State;
-use evermint_core::version::Feature;
 use evermint_proto::v1;
 use serde_json::{Value, json};
 use tonic::Status;
@@ -130,7 +129,7 @@ impl Run<'_> {
         let operations = &self.services.operations;
         let state = operations.replica.latest();
         let declared = self.routes.of(subject.name.as_str());
-        if declared.is_empty() || change.connector.is_some() || !state.has(Feature::StoredServers) {
+        if declared.is_empty() || change.connector.is_some() {
             return Ok(());
         }
 

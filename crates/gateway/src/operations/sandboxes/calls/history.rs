@@ -36,8 +36,7 @@ pub(crate) struct CallHistory {
     /// history after the sandbox was deleted.
     #[prost(string, tag = "6")]
     pub(super) backend: String,
-    /// In the response to another replica, the date from which no call was dropped here. Replicas
-    /// before 0.1.11 send 0.
+    /// In the response to another replica, the date from which no call was dropped here.
     #[prost(uint64, tag = "7")]
     pub(super) known_since: u64,
 }
