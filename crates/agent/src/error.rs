@@ -1,7 +1,6 @@
 //! Errors of the agent, by what the operator has to correct.
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
 
 use evermint_client::PermanentError;
 use evermint_environment::files::FileError;
@@ -26,13 +25,8 @@ pub enum Error {
         source: std::io::Error,
     },
     /// The state directory cannot be used, or a file in it is damaged.
-    #[error("{}: {problem}", path.display())]
-    State {
-        /// The file or directory.
-        path: PathBuf,
-        /// The cause, as text for the operator.
-        problem: String,
-    },
+    #[error(transparent)]
+    State(#[from] FileError),
     /// The cluster has not sent the sandbox's tokens and routes in time.
     #[error("not ready within {waited:?}: {cause}")]
     NotReady {
@@ -54,20 +48,7 @@ pub enum Error {
     },
 }
 
-impl From<FileError> for Error {
-    fn from(FileError { path, problem }: FileError) -> Self {
-        Self::State { path, problem }
-    }
-}
-
 impl Error {
-    pub(crate) fn state(path: impl Into<PathBuf>, problem: impl ToString) -> Self {
-        Self::State {
-            path: path.into(),
-            problem: problem.to_string(),
-        }
-    }
-
     pub(crate) fn setting(setting: &'static str, problem: impl Into<String>) -> Self {
         Self::Setting {
             setting,

@@ -6,10 +6,7 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
-use evermint_files::{Placement, write_atomically};
-use rustls::pki_types::CertificateDer;
+use evermint_files::{Placement, certificates_pem, write_atomically};
 
 /// The name of the file with the CA certificates that the system does not trust: the agent's own,
 /// and any configured ones.
@@ -28,7 +25,8 @@ pub struct FileError {
 }
 
 impl FileError {
-    pub(crate) fn new(path: impl Into<PathBuf>, problem: impl ToString) -> Self {
+    /// The error for a `problem` with `path`.
+    pub fn new(path: impl Into<PathBuf>, problem: impl ToString) -> Self {
         Self {
             path: path.into(),
             problem: problem.to_string(),
@@ -60,7 +58,7 @@ impl PublicFiles {
     /// Writes the CA certificates `added`, alone and after those of the system.
     pub fn trust(&self, added: &str) -> Result<(), FileError> {
         let system = evermint_files::system_authorities();
-        let bundle = String::from_iter(system.iter().map(to_pem)) + added;
+        let bundle = certificates_pem(system) + added;
         self.write(CERTIFICATES, added.as_bytes())?;
         self.write(BUNDLE, bundle.as_bytes()).map(drop)
     }
@@ -98,18 +96,4 @@ impl PublicFiles {
             .map_err(|error| FileError::new(&path, error))?;
         Ok(path.display().to_string())
     }
-}
-
-/// Encodes a certificate in PEM, with a line break at the end.
-pub fn to_pem(certificate: &CertificateDer<'_>) -> String {
-    let text = STANDARD.encode(certificate);
-    let lines: Vec<_> = text
-        .as_bytes()
-        .chunks(64)
-        .map(String::from_utf8_lossy)
-        .collect();
-    format!(
-        "-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n",
-        lines.join("\n")
-    )
 }

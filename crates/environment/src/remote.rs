@@ -9,9 +9,10 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use evermint_client::Snapshot;
+use evermint_files::certificates_pem;
 
 use crate::address::AgentAddress;
-use crate::files::{BUNDLE, FileError, PublicFiles, to_pem};
+use crate::files::{BUNDLE, FileError, PublicFiles};
 use crate::place::Choices;
 use crate::variables::{Variables, placeholders};
 use crate::{gateway_urls, git, java, models, rivals, runtimes, tls_proxy};
@@ -67,7 +68,7 @@ pub fn write_program_files(dir: &Path, certificates: &[u8]) -> Result<PathBuf, F
     let certificates = evermint_files::certificates(certificates)
         .map_err(|e| FileError::new(dir, format!("the agent's CA {e}")))?;
     let files = PublicFiles::create(dir)?;
-    files.trust(&String::from_iter(certificates.iter().map(to_pem)))?;
+    files.trust(&certificates_pem(&certificates))?;
     files.write(GIT_CONFIG, include_bytes!("gitconfig"))?;
     tls_proxy::write_hashed(&files, &certificates)?;
     runtimes::write_node_module(&files)?;

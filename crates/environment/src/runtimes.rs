@@ -8,11 +8,12 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use aws_lc_rs::digest::{SHA256, digest};
+use evermint_files::certificates_pem;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 
 use crate::address::AgentAddress;
-use crate::files::{BUNDLE, CERTIFICATES, FileError, PublicFiles, to_pem};
+use crate::files::{BUNDLE, CERTIFICATES, FileError, PublicFiles};
 use crate::java;
 use crate::variables::Variables;
 
@@ -131,7 +132,7 @@ fn trust(
         let further = CertificateDer::pem_slice_iter(&users)
             .flatten()
             .filter(|certificate| !own.contains(certificate));
-        let further: String = further.map(|certificate| to_pem(&certificate)).collect();
+        let further = certificates_pem(&Vec::from_iter(further));
         let path = if further.is_empty() {
             file.display().to_string()
         } else {

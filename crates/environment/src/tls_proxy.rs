@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use std::fs;
 
 use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
+use evermint_files::certificates_pem;
 use rustls::pki_types::CertificateDer;
 
-use crate::files::{BUNDLE, FileError, PublicFiles, to_pem};
+use crate::files::{BUNDLE, FileError, PublicFiles};
 
 /// DER tags.
 const OBJECT_IDENTIFIER: u8 = 0x06;
@@ -41,7 +42,8 @@ pub(crate) fn write_hashed(
             .filter(|name| name.starts_with(&hash))
             .count();
         let name = format!("{hash}.{number}");
-        files.write(&name, to_pem(certificate).as_bytes())?;
+        let pem = certificates_pem(std::slice::from_ref(certificate));
+        files.write(&name, pem.as_bytes())?;
         written.push(name);
     }
 

@@ -1,8 +1,8 @@
 //! The variables for the clients of IBM's watsonx.ai.
 
-use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use evermint_client::{Credential, Snapshot};
+use jsonwebtoken::dangerous::insecure_decode_claims;
+use serde_json::Value;
 
 use crate::env_file::EnvFile;
 use crate::routes::DUMMY_KEY;
@@ -50,9 +50,7 @@ fn has_other_issuer(credential: Credential<'_>) -> bool {
         .token()
         .value()
         .and_then(|value| value.expose_str());
-    let payload = token.and_then(|token| URL_SAFE_NO_PAD.decode(token.split('.').nth(1)?).ok());
-    payload.is_some_and(|json| {
-        let claims = String::from_utf8_lossy(&json);
-        claims.contains("\"iss\"") && !claims.contains(IAM_HOST)
-    })
+    let claims = token.and_then(|token| insecure_decode_claims::<Value>(token).ok());
+    claims
+        .is_some_and(|claims| claims.get("iss").is_some() && !claims.to_string().contains(IAM_HOST))
 }

@@ -70,12 +70,7 @@ pub fn names_issuer(certificate: &[u8], authority: &[u8]) -> bool {
 
 /// A limit of a [`validity`] in RFC 3339, for messages.
 pub fn validity_date(seconds: i64) -> String {
-    let Ok(time) = x509_parser::time::ASN1Time::from_timestamp(seconds) else {
-        return seconds.to_string();
-    };
-    let time = time.to_datetime();
-    let (hour, minute, second) = time.to_hms();
-    format!("{}T{hour:02}:{minute:02}:{second:02}Z", time.date())
+    jiff::Timestamp::from_second(seconds).map_or(seconds.to_string(), |time| time.to_string())
 }
 
 /// Whether a certificate has `CA:TRUE`.

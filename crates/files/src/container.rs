@@ -6,7 +6,7 @@ use serde_json::Value;
 use zeroize::Zeroizing;
 
 use crate::pem::{self, Block};
-use crate::{Problem, decode, der, jwk, trim};
+use crate::{Problem, decode_key_text, der, jwk, trim};
 
 /// The first bytes of a Java keystore.
 const JKS: &[u8] = &[0xfe, 0xed, 0xfe, 0xed];
@@ -25,20 +25,20 @@ pub(crate) fn content(bytes: &[u8]) -> Result<Content, Problem> {
         return Ok(Content::Blocks(vec![block]));
     }
     // The text around PEM may have any encoding.
-    let text = decode(bytes);
+    let text = decode_key_text(bytes);
     let text = text.unwrap_or_else(|_| Zeroizing::new(String::from_utf8_lossy(bytes).into_owned()));
     if let Some(content) = of_text(&text)? {
         return Ok(content);
     }
     // Keycloak shows keys in bare base64; Kubernetes and CI systems store whole files so.
-    let decoded = pem::base64(trim(&text).trim_matches(['"', '\''])).unwrap_or_default();
+    let decoded = pem::decode_base64(trim(&text).trim_matches(['"', '\''])).unwrap_or_default();
     if der::label(&decoded) == Some("PKCS12") {
         return Err(pkcs12("base64 -d < FILE | openssl pkcs12"));
     }
     if let Some(block) = binary(&decoded)? {
         return Ok(Content::Blocks(vec![block]));
     }
-    let inner = of_text(&decode(&decoded).unwrap_or_default())?;
+    let inner = of_text(&decode_key_text(&decoded).unwrap_or_default())?;
     Ok(inner.unwrap_or(Content::Blocks(Vec::new())))
 }
 

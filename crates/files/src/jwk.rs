@@ -44,7 +44,7 @@ pub(crate) fn kind(key: &Value) -> Result<KeyKind, Problem> {
 }
 
 pub(crate) fn field(key: &Value, name: &str) -> Result<Zeroizing<Vec<u8>>, Problem> {
-    let bytes = key[name].as_str().and_then(pem::base64);
+    let bytes = key[name].as_str().and_then(pem::decode_base64);
     bytes.ok_or_else(|| {
         Problem::new(format!(
             "is a JWK whose field \"{name}\" is missing or is not base64url"

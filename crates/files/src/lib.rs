@@ -31,11 +31,12 @@ pub use certificate::{
 };
 pub use container::binary_as_pem;
 pub use listed_servers::ListedServers;
+pub use pem::decode_base64;
 pub use private_key::{KeyKind, PrivateKey};
 pub use problem::{Problem, shown};
 pub use public_key::public_keys;
 pub use reloading::{reloading_authorities, reloading_identity};
 pub use text::{
-    CERTIFICATES_MAX, SECRET_MAX, TEXT_MAX, decode, read, read_from, read_secret, read_text,
-    read_token, trim,
+    CERTIFICATES_MAX, SECRET_MAX, TEXT_MAX, decode, decode_key_text, read, read_from, read_secret,
+    read_text, read_token, trim,
 };

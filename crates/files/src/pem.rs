@@ -42,7 +42,7 @@ pub(crate) fn blocks(text: &str) -> Vec<Block> {
         };
         blocks.push(Block {
             label: label.to_owned(),
-            der: body.and_then(base64),
+            der: body.and_then(decode_base64),
         });
     }
     blocks
@@ -57,7 +57,7 @@ fn can_begin_block(before: &str) -> bool {
 }
 
 /// Decodes base64 or base64url, with or without padding and line breaks.
-pub(crate) fn base64(text: &str) -> Option<Zeroizing<Vec<u8>>> {
+pub fn decode_base64(text: &str) -> Option<Zeroizing<Vec<u8>>> {
     const ANY_PADDING: GeneralPurpose = GeneralPurpose::new(
         &base64::alphabet::STANDARD,
         GeneralPurposeConfig::new()

@@ -22,12 +22,8 @@ impl Problem {
     /// The problem, with the path in the command that solves it.
     pub fn with_path(&self, path: &Path) -> String {
         let path = shown(path);
-        let is_plain = |c: char| c.is_alphanumeric() || "_-./".contains(c);
-        if path.chars().all(is_plain) {
-            self.0.replace(FILE, &path)
-        } else {
-            (self.0).replace(FILE, &format!("'{}'", path.replace('\'', r"'\''")))
-        }
+        let quoted = shlex::try_quote(&path).unwrap_or(FILE.into());
+        self.0.replace(FILE, &quoted)
     }
 }
 
@@ -101,7 +97,7 @@ mod tests {
         assert_eq!(problem.with_path("a/b.pem".as_ref()), "`cat a/b.pem`");
         assert_eq!(
             problem.with_path("it's a.pem".as_ref()),
-            r"`cat 'it'\''s a.pem'`"
+            r#"`cat "it's a.pem"`"#
         );
     }
 }

@@ -94,60 +94,46 @@ pub fn trim(text: &str) -> &str {
     })
 }
 
-/// Decodes UTF-8, UTF-16 (which Windows PowerShell writes) or UTF-32, and removes the byte order
-/// mark.
+/// Decodes UTF-8, or UTF-16 with a byte order mark (which Windows PowerShell writes), and removes
+/// the mark.
 ///
 /// # Errors
-/// If it is none of them. Other encodings cannot be told apart.
+/// For any other encoding.
 pub fn decode(bytes: &[u8]) -> Result<Zeroizing<String>, Problem> {
-    let text = match bytes {
-        [0xff, 0xfe, 0, 0, ..] => utf32(bytes, u32::from_le_bytes),
-        [0, 0, 0xfe, 0xff, ..] => utf32(bytes, u32::from_be_bytes),
-        [0xff, 0xfe, ..] | [1..=255, 0, ..] => utf16(bytes, u16::from_le_bytes),
-        [0xfe, 0xff, ..] | [0, 1..=255, ..] => utf16(bytes, u16::from_be_bytes),
-        _ => Some(Zeroizing::new(utf8(bytes)?.to_owned())),
-    };
-    let text = text.ok_or_else(|| {
-        Problem::new("holds no text: it is binary, or UTF-16 that was cut off or added to")
-    })?;
+    let (text, encoding, is_malformed) = encoding_rs::UTF_8.decode(bytes);
+    let text = Zeroizing::new(text.into_owned());
+
+    // UTF-32, and UTF-16 without a mark, can decode without an error, but to another text.
+    if text.contains('\0') {
+        return Err(Problem::new(
+            "contains NUL bytes: it is binary, UTF-32, or UTF-16 without a byte order mark; if it \
+             is text, save it as UTF-8",
+        ));
+    }
+    if is_malformed {
+        let valid = text.split(char::REPLACEMENT_CHARACTER).next();
+        let line = valid.unwrap_or_default().split('\n').count();
+        return Err(Problem::new(format!(
+            "is not valid {} (line {line}); if it is text, save it as UTF-8",
+            encoding.name()
+        )));
+    }
+
     let text = text.trim_start_matches(BYTE_ORDER_MARK);
     Ok(Zeroizing::new(text.to_owned()))
 }
 
-fn utf8(bytes: &[u8]) -> Result<&str, Problem> {
-    str::from_utf8(bytes).map_err(|error| {
-        let line = bytes[..error.valid_up_to()].split(|b| *b == b'\n').count();
-        Problem::new(format!(
-            "holds no text in UTF-8 or UTF-16 (line {line}); if it is text, save it as UTF-8"
-        ))
+/// Like [`decode`], but also reads ASCII in UTF-32 or in UTF-16 without a mark. This is only for
+/// keys: their formats are checked afterwards, and a key that is in use has to stay readable.
+///
+/// # Errors
+/// See [`decode`].
+pub fn decode_key_text(bytes: &[u8]) -> Result<Zeroizing<String>, Problem> {
+    decode(bytes).or_else(|_| {
+        let mut narrow = Zeroizing::new(bytes.to_vec());
+        narrow.retain(|byte| !matches!(byte, 0 | 0xfe | 0xff));
+        decode(&narrow)
     })
-}
-
-fn utf16(bytes: &[u8], order: fn([u8; 2]) -> u16) -> Option<Zeroizing<String>> {
-    let (units, []) = bytes.as_chunks() else {
-        return None;
-    };
-    let characters = char::decode_utf16(units.iter().copied().map(order));
-    collect(characters.map(Result::ok), bytes.len())
-}
-
-fn utf32(bytes: &[u8], order: fn([u8; 4]) -> u32) -> Option<Zeroizing<String>> {
-    let (units, []) = bytes.as_chunks() else {
-        return None;
-    };
-    let characters = units.iter().copied().map(order).map(char::from_u32);
-    collect(characters, bytes.len())
-}
-
-fn collect(
-    characters: impl Iterator<Item = Option<char>>,
-    bytes: usize,
-) -> Option<Zeroizing<String>> {
-    let mut text = Zeroizing::new(String::with_capacity(bytes * 2));
-    for character in characters {
-        text.push(character?);
-    }
-    Some(text)
 }
 
 #[cfg(test)]
@@ -175,18 +161,11 @@ mod tests {
                 "\r\n\u{1a}",
             ] {
                 let text = format!("{mark}pä ß{end}");
+                let marked = format!("\u{feff}{text}");
                 let wide =
-                    |order: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(order).collect();
-                let wider = format!("\u{feff}{text}");
-                let forms: [Vec<u8>; 4] = [
-                    text.clone().into(),
-                    wide(u16::to_le_bytes),
-                    wide(u16::to_be_bytes),
-                    wider
-                        .chars()
-                        .flat_map(|c| u32::from(c).to_le_bytes())
-                        .collect(),
-                ];
+                    |order: fn(u16) -> [u8; 2]| marked.encode_utf16().flat_map(order).collect();
+                let forms: [Vec<u8>; 3] =
+                    [text.into(), wide(u16::to_le_bytes), wide(u16::to_be_bytes)];
                 for bytes in forms {
                     assert_eq!(token(&bytes).as_deref(), Ok("pä ß"), "{bytes:?}");
                 }
@@ -200,9 +179,9 @@ mod tests {
             (&b"\xef\xbb\xbf \r\n"[..], "is empty"),
             (b"hunter2\nhunter3\n", "several lines"),
             (b"\x1b[32mhunter2\x1b[0m", "control characters"),
-            (b"\nhunter2\xe4", "UTF-8 or UTF-16 (line 2)"),
-            (b"\xff\xfeh\0\n", "UTF-16 that was cut off"),
-            (b"\xff\xfe\x00\xd8", "UTF-16 that was cut off"),
+            (b"\nhunter2\xe4", "not valid UTF-8 (line 2)"),
+            (b"\xff\xfeh\0\n", "not valid UTF-16LE (line 1)"),
+            (b"\xff\xfe\x00\xd8", "not valid UTF-16LE (line 1)"),
             (&[b'h'; SECRET_MAX + 1], "more than 65536 bytes"),
         ] {
             let error = token(content).unwrap_err();
@@ -210,6 +189,21 @@ mod tests {
                 error.contains(cause) && !error.contains("hunter"),
                 "{error}"
             );
+        }
+    }
+
+    #[test]
+    fn utf32_and_utf16_without_a_mark_are_refused_except_in_a_key() {
+        for bytes in [
+            &b"a\0b\0"[..],
+            b"\0a\0b",
+            b"\xff\xfe\0\0a\0\0\0b\0\0\0",
+            b"\0\0\xfe\xff\0\0\0a\0\0\0b",
+        ] {
+            let error = decode(bytes).unwrap_err().to_string();
+            assert!(error.contains("UTF-32, or UTF-16 without"), "{error}");
+            assert!(error.contains("save it as UTF-8"), "{error}");
+            assert_eq!(*decode_key_text(bytes).unwrap(), "ab");
         }
     }
 

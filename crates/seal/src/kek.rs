@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use aws_lc_rs::hmac;
 use base64::Engine;
-use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD, URL_SAFE, URL_SAFE_NO_PAD};
+use base64::engine::general_purpose::STANDARD;
 use evermint_core::secret::Secret;
-use evermint_files::{SECRET_MAX, decode, read_from, shown, trim};
+use evermint_files::{SECRET_MAX, decode_base64, decode_key_text, read_from, shown, trim};
 use zeroize::Zeroizing;
 
 use crate::aead::{Cipher, KEY_LEN, random};
@@ -144,25 +144,20 @@ impl Kek {
     }
 
     fn from_text(bytes: &[u8]) -> Result<Self, &'static str> {
-        let text = decode(bytes).map_err(|_| {
+        let text = decode_key_text(bytes).map_err(|_| {
             "it is neither text nor exactly 32 raw bytes; an editor may have added a line break"
         })?;
 
         // Tools wrap long lines, group digits, and print JSON strings with their quotes.
         let digits = trim(&text).trim_matches(['"', '\'']).split_whitespace();
         let digits = Zeroizing::new(digits.collect::<String>());
-        let text = digits.as_bytes();
-        if text.is_empty() {
+        if digits.is_empty() {
             return Err("it is empty");
         }
 
-        let hex = Zeroizing::new(hex::decode(text).unwrap_or_default());
+        let hex = Zeroizing::new(hex::decode(&*digits).unwrap_or_default());
         let decoded = if hex.is_empty() {
-            [STANDARD, STANDARD_NO_PAD, URL_SAFE, URL_SAFE_NO_PAD]
-                .iter()
-                .find_map(|alphabet| alphabet.decode(text).ok())
-                .map(Zeroizing::new)
-                .ok_or("it is neither base64 nor hex")?
+            decode_base64(&digits).ok_or("it is neither base64 nor hex")?
         } else {
             hex
         };
@@ -183,6 +178,8 @@ impl fmt::Debug for Kek {
 mod tests {
     use std::fs::Permissions;
     use std::io::Write;
+
+    use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 
     use super::*;
 

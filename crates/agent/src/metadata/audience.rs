@@ -6,10 +6,9 @@
 
 use std::collections::BTreeSet;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use evermint_client::{Credential, Snapshot};
 use evermint_environment::azure;
+use jsonwebtoken::dangerous::insecure_decode_claims;
 use serde_json::Value;
 
 use super::MetadataProblem;
@@ -193,20 +192,15 @@ fn refuse_unless(
 
 /// The claim `tid` of a credential's current token.
 pub(super) fn tenant(credential: Credential<'_>) -> Option<String> {
-    let claims = claims(credential.token().value()?.expose_str()?)?;
+    let token = credential.token().value()?.expose_str()?;
+    let claims: Value = insecure_decode_claims(token).ok()?;
     Some(claims.get("tid")?.as_str()?.to_owned())
-}
-
-/// `None` unless the token is a JWT.
-fn claims(token: &str) -> Option<Value> {
-    let payload = URL_SAFE_NO_PAD.decode(token.split('.').nth(1)?).ok()?;
-    serde_json::from_slice(&payload).ok()
 }
 
 /// The claim `aud` of a JWT; empty for other tokens.
 fn audience_claim(token: &str) -> Vec<String> {
-    let claims = claims(token);
-    let audiences = match claims.as_ref().and_then(|claims| claims.get("aud")) {
+    let claims: Value = insecure_decode_claims(token).unwrap_or_default();
+    let audiences = match claims.get("aud") {
         Some(Value::Array(several)) => several.iter().collect(),
         one => Vec::from_iter(one),
     };

@@ -18,8 +18,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 use std::{fs, io};
 
-use evermint_client::TokenFile;
 use evermint_core::secret::Secret;
+use evermint_environment::files::{FileError, PublicFiles};
+use evermint_files::{Placement, certificates_pem, write_atomically};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, PKCS_ECDSA_P256_SHA256,
@@ -30,7 +31,6 @@ use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 
 use crate::error::Error;
-use evermint_environment::files::{PublicFiles, to_pem};
 
 /// The host names of the agent itself; the first is the canonical one.
 pub(crate) const OWN_HOSTS: [&str; 4] = ["inference.local", "localhost", "127.0.0.1", "::1"];
@@ -74,12 +74,12 @@ impl Ca {
     ) -> Result<Self, Error> {
         let files = PublicFiles::create(dir)?;
         let key_file = given.map_or_else(|| files.dir.join("ca.pem"), Path::to_owned);
-        let failed = |error: &dyn std::fmt::Display| Error::state(key_file.as_path(), error);
+        let failed = |error: &dyn std::fmt::Display| FileError::new(key_file.as_path(), error);
 
         // If two agents start at once, both use the CA that is created first.
         if given.is_none() && !key_file.exists() {
             let pem = generate().map_err(|e| failed(&e))?;
-            create(&key_file, pem).map_err(|e| failed(&e))?;
+            create(&key_file, &Secret::from(pem)).map_err(|e| failed(&e))?;
         }
 
         let pem = fs::read(&key_file).map_err(|e| failed(&e))?;
@@ -87,7 +87,8 @@ impl Ca {
         let key = PrivatePkcs8KeyDer::from_pem_slice(&pem).map_err(|e| failed(&e))?;
         let key = KeyPair::try_from(&key).map_err(|e| failed(&e))?;
 
-        let added = to_pem(&certificate) + &String::from_iter(upstreams.iter().map(to_pem));
+        let added =
+            certificates_pem(std::slice::from_ref(&certificate)) + &certificates_pem(upstreams);
         files.trust(&added)?;
 
         Ok(Self {
@@ -217,12 +218,8 @@ fn generate() -> Result<String, rcgen::Error> {
 }
 
 /// Creates a file with mode 0600 atomically, unless it exists.
-fn create(path: &Path, content: String) -> io::Result<()> {
-    let temporary = path.with_extension(std::process::id().to_string());
-    TokenFile::new(&temporary).replace(&Secret::from(content))?;
-    let linked = fs::hard_link(&temporary, path);
-    fs::remove_file(&temporary)?;
-    match linked {
+fn create(path: &Path, content: &Secret) -> io::Result<()> {
+    match write_atomically(path, content.expose(), 0o600, Placement::DurableNew) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
         other => other,
     }
@@ -274,7 +271,7 @@ mod tests {
     fn an_authority_that_is_damaged_is_said_and_not_replaced() {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("ca.pem"), "nonsense").unwrap();
-        let Err(Error::State { path, .. }) = Ca::open(dir.path(), None, &[]) else {
+        let Err(Error::State(FileError { path, .. })) = Ca::open(dir.path(), None, &[]) else {
             panic!("it was opened")
         };
         assert!(path.ends_with("ca.pem"));

@@ -1,42 +1,37 @@
 //! Random jitter for intervals and backoff. Not for secrets.
 
-use std::hash::{BuildHasher as _, RandomState};
 use std::time::Duration;
 
 use evermint_core::time::millis;
 
-/// Pseudorandom numbers by SplitMix64 (Steele, Lea and Flood, *Fast Splittable Pseudorandom
-/// Number Generators*, 2014, §2).
+/// A source of jitter. Tests give it a seed.
 #[derive(Clone, Debug)]
-pub(crate) struct Jitter(u64);
+pub(crate) struct Jitter(fastrand::Rng);
 
 impl Jitter {
     pub(crate) fn random() -> Self {
-        Self::seeded(RandomState::new().hash_one(0))
+        Self(fastrand::Rng::new())
     }
 
+    #[cfg(test)]
     pub(crate) fn seeded(seed: u64) -> Self {
-        Self(seed)
+        Self(fastrand::Rng::with_seed(seed))
     }
 
     pub(crate) fn next_u64(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
+        self.0.u64(..)
     }
 
     /// A random duration from `d / 2` to `d`, for backoff after a failure.
     pub(crate) fn backoff(&mut self, d: Duration) -> Duration {
         let half = millis(d) / 2;
-        Duration::from_millis(millis(d) - self.next_u64() % (half + 1))
+        Duration::from_millis(millis(d) - self.0.u64(..=half))
     }
 
     /// A random duration within 25 % of `d`, for recurring work.
     pub(crate) fn interval(&mut self, d: Duration) -> Duration {
         let quarter = millis(d) / 4;
-        Duration::from_millis(millis(d) - quarter + self.next_u64() % (2 * quarter + 1))
+        Duration::from_millis(millis(d) - quarter + self.0.u64(..=2 * quarter))
     }
 }
 

@@ -3,8 +3,7 @@
 use aws_lc_rs::encoding::{AsDer, Pkcs8V1Der, PublicKeyX509Der};
 use aws_lc_rs::rsa::{KeyPair, KeySize};
 use aws_lc_rs::signature::KeyPair as _;
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
+use pem::{EncodeConfig, LineEnding, Pem};
 use serde_json::{Value, json};
 
 use crate::Error;
@@ -36,8 +35,8 @@ impl ServiceAccount {
         Ok(Self {
             email: email.into(),
             key_id: random_text(15),
-            private_key_pem: pem("PRIVATE KEY", private.as_ref()).into(),
-            public_key_pem: pem("PUBLIC KEY", public.as_ref()),
+            private_key_pem: to_pem("PRIVATE KEY", private.as_ref()).into(),
+            public_key_pem: to_pem("PUBLIC KEY", public.as_ref()),
         })
     }
 
@@ -56,14 +55,7 @@ impl ServiceAccount {
     }
 }
 
-fn pem(label: &str, der: &[u8]) -> String {
-    let text = STANDARD.encode(der);
-    let lines: Vec<&str> = (0..text.len())
-        .step_by(64)
-        .map(|at| &text[at..text.len().min(at + 64)])
-        .collect();
-    format!(
-        "-----BEGIN {label}-----\n{}\n-----END {label}-----\n",
-        lines.join("\n")
-    )
+fn to_pem(label: &str, der: &[u8]) -> String {
+    let config = EncodeConfig::new().set_line_ending(LineEnding::LF);
+    pem::encode_config(&Pem::new(label, der), config)
 }

@@ -3,13 +3,12 @@
 //! No signature is checked: the answer comes straight from the issuer
 //! ([OpenID Connect §3.1.3.7](https://openid.net/specs/openid-connect-core-1_0.html#IDTokenValidation)).
 
-use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use evermint_core::granted::Account;
 use evermint_core::secret::Secret;
 use serde_json::Value;
 
 use crate::failure::redact::Redactor;
+use crate::oauth::jwt::claims;
 
 /// JSON pointers to the account's id, by priority. A bot's id comes before that of a user, because
 /// its token is the same whoever installs it.
@@ -80,14 +79,10 @@ pub(crate) fn from_response(body: &[u8], redactor: &Redactor) -> Option<Account>
         .or_else(|| in_token("access_token"))
 }
 
-/// The claims of a JWT, without a check of its signature.
-pub(crate) fn claims(jwt: &str) -> Option<Value> {
-    let payload = jwt.split('.').nth(1)?.trim_end_matches('=');
-    serde_json::from_slice(&URL_SAFE_NO_PAD.decode(payload).ok()?).ok()
-}
-
 #[cfg(test)]
 mod tests {
+    use base64::Engine as _;
+    use base64::engine::general_purpose::URL_SAFE_NO_PAD;
     use serde_json::json;
 
     use super::*;

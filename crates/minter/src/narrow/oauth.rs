@@ -11,8 +11,8 @@ use url::Url;
 
 use super::error::{NarrowingError, excess_cause};
 use super::google;
-use crate::login::account;
 use crate::material::{Material, ensure, ensure_rule, line};
+use crate::oauth::jwt;
 
 const TARGETS: [&str; 2] = ["resource", "audience"];
 
@@ -136,7 +136,7 @@ pub(super) fn excess(
     let claims = minted
         .token
         .expose_str()
-        .and_then(account::claims)
+        .and_then(jwt::claims::<Value>)
         .unwrap_or_default();
     let is_narrowed = |key: &&str| narrowing.values.contains_key(*key);
 

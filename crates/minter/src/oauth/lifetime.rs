@@ -2,14 +2,14 @@
 
 use std::time::{Duration, SystemTime};
 
-use base64::Engine;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use jiff::fmt::rfc2822::DateTimeParser;
 use serde::Deserialize;
 use serde_json::Value;
 
-/// Maximum length of a JWT payload, in bytes of base64.
-const PAYLOAD_MAX: usize = 64 * 1024;
+use crate::oauth::jwt;
+
+/// Maximum length of a JWT, in bytes.
+const JWT_MAX: usize = 64 * 1024;
 
 /// Tells durations from Unix times. A smaller number is a duration in seconds, and a larger one is
 /// a Unix time in seconds. From 1,000 times this value on, it is a Unix time in milliseconds.
@@ -67,13 +67,10 @@ fn jwt_lifetimes(token: &str, date: Option<SystemTime>) -> Option<[Option<Durati
         iat: Option<f64>,
     }
 
-    let mut parts = token.split('.');
-    let (_, payload, _) = (parts.next()?, parts.next()?, parts.next()?);
-    if parts.next().is_some() || payload.len() > PAYLOAD_MAX {
+    if token.split('.').count() != 3 || token.len() > JWT_MAX {
         return None;
     }
-    let bytes = URL_SAFE_NO_PAD.decode(payload.trim_end_matches('=')).ok()?;
-    let claims: Claims = serde_json::from_slice(&bytes).ok()?;
+    let claims: Claims = jwt::claims(token)?;
 
     let now = date.and_then(|date| date.duration_since(SystemTime::UNIX_EPOCH).ok());
     let by_date = now.and_then(|now| plausible(claims.exp - now.as_secs_f64()));
@@ -121,6 +118,8 @@ pub(crate) fn http_date(text: &str) -> Option<SystemTime> {
 
 #[cfg(test)]
 mod tests {
+    use base64::Engine;
+    use base64::engine::general_purpose::URL_SAFE_NO_PAD;
     use serde_json::json;
 
     use super::*;

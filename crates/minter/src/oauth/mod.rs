@@ -5,6 +5,7 @@ pub(crate) mod client;
 pub(crate) mod dialect;
 pub(crate) mod entra;
 pub(crate) mod exchange;
+pub(crate) mod jwt;
 pub(crate) mod lifetime;
 pub(crate) mod response;
 pub(crate) mod revocation;

@@ -13,7 +13,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use crate::host::command::CommandLine;
-use crate::login::account::claims;
+use crate::oauth::jwt::claims;
 use crate::oauth::lifetime;
 
 /// The claims that name an account, the most readable one first. The last two are for accounts
@@ -162,7 +162,7 @@ struct AzureOutput {
 impl AzureOutput {
     fn into_token(self, line: &CommandLine, now: SystemTime) -> PrintedToken {
         let by_local_time = || until_in_zone(self.local_expiry.as_deref()?, local_zone(line)?, now);
-        let by_claims = || lifetime::until(&claims(&self.token)?["exp"], now);
+        let by_claims = || lifetime::until(&claims::<Value>(&self.token)?["exp"], now);
         let lifetime = lifetime::from_field(&self.expires_on, now)
             .or_else(by_claims)
             .or_else(by_local_time);
@@ -276,7 +276,7 @@ impl DefaultCredentialsOutput {
 }
 
 pub(super) fn owner_in_jwt(token: &str) -> TokenOwner {
-    let claims = claims(token).unwrap_or_default();
+    let claims: Value = claims(token).unwrap_or_default();
     let account = ACCOUNT_CLAIMS.iter().find_map(|name| claims[name].as_str());
     TokenOwner {
         account: account.map(str::to_owned),
