@@ -31,7 +31,7 @@ pub(crate) struct ReceivedUpdate {
     pub(crate) lacks_leader: bool,
 }
 
-/// A replica before release 0.1.6 does not say that it lacks a leader, but this staleness shows it.
+/// No election explains more staleness than this, so such a replica counts as one without a leader.
 const CUT_OFF_STALENESS_MS: u64 = 3_000;
 
 /// Reasons to reject an update and ask another replica.
@@ -50,15 +50,6 @@ pub(crate) enum RejectedUpdate {
     /// A heartbeat without a bundle before it.
     #[error("the response has no bundle")]
     NoBundle,
-}
-
-/// The effect of an update that was accepted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum CacheChange {
-    /// The content is new.
-    Changed,
-    /// The content is unchanged.
-    Confirmed,
 }
 
 /// The newest bundle that any replica has sent.
@@ -102,7 +93,7 @@ impl NewestBundle {
         &mut self,
         update: ReceivedUpdate,
         arrival: Arrival,
-    ) -> Result<CacheChange, RejectedUpdate> {
+    ) -> Result<(), RejectedUpdate> {
         if arrival.was_suspended() {
             return Err(RejectedUpdate::Suspended);
         }
@@ -118,9 +109,9 @@ impl NewestBundle {
         let new = update
             .content
             .filter(|c| before.is_none_or(|h| h.content.bundle.revision != c.bundle.revision));
-        let (content, change) = match (new, before) {
-            (Some(content), _) => (Arc::new(content), CacheChange::Changed),
-            (None, Some(held)) => (Arc::clone(&held.content), CacheChange::Confirmed),
+        let content = match (new, before) {
+            (Some(content), _) => Arc::new(content),
+            (None, Some(held)) => Arc::clone(&held.content),
             (None, None) => return Err(RejectedUpdate::NoBundle),
         };
         // After a contradiction, all times start again from this update.
@@ -135,7 +126,7 @@ impl NewestBundle {
             fresh_as_of: before.map_or(fresh_as_of, |h| h.fresh_as_of.max(fresh_as_of)),
         });
         self.newest_generation = newest_generation;
-        Ok(change)
+        Ok(())
     }
 
     /// Removes the bundle, and returns whether there was one.
@@ -210,7 +201,7 @@ mod tests {
         }
     }
 
-    const OLDER: Result<CacheChange, RejectedUpdate> = Err(RejectedUpdate::Older(OlderBundle {
+    const OLDER: Result<(), RejectedUpdate> = Err(RejectedUpdate::Older(OlderBundle {
         given: Position(6),
         seen: Position(7),
     }));
@@ -218,39 +209,37 @@ mod tests {
     #[test]
     fn a_bundle_is_taken_confirmed_or_refused() {
         for (what, update, expected, revision) in [
-            ("a newer one", bundle(8, "b"), Ok(CacheChange::Changed), "b"),
-            (
-                "an equal one",
-                bundle(7, "a"),
-                Ok(CacheChange::Confirmed),
-                "a",
-            ),
+            ("a newer one", bundle(8, "b"), Ok(()), "b"),
+            ("an equal one", bundle(7, "a"), Ok(()), "a"),
             (
                 "one that lost an expired value",
                 bundle(7, "b"),
-                Ok(CacheChange::Changed),
+                Ok(()),
                 "b",
             ),
             (
                 "a newer one of the same content",
                 bundle(9, "a"),
-                Ok(CacheChange::Confirmed),
+                Ok(()),
                 "a",
             ),
             ("an older one", bundle(6, "b"), OLDER, "a"),
-            ("a heartbeat", heartbeat(7), Ok(CacheChange::Confirmed), "a"),
+            ("a heartbeat", heartbeat(7), Ok(()), "a"),
             (
                 "a heartbeat that the revision still stands",
                 heartbeat(9),
-                Ok(CacheChange::Confirmed),
+                Ok(()),
                 "a",
             ),
             ("an older heartbeat", heartbeat(6), OLDER, "a"),
         ] {
             let mut cache = NewestBundle::default();
             cache.update(bundle(7, "a"), at(0)).unwrap();
+            let before = Arc::clone(&cache.held().unwrap().content);
             let generation = update.generation;
             assert_eq!(cache.update(update, at(10)), expected, "{what}");
+            let is_kept = Arc::ptr_eq(&before, &cache.held().unwrap().content);
+            assert_eq!(is_kept, revision == "a", "{what}");
             assert_eq!(cache.revision(), revision, "{what}");
             let newest_generation = if expected.is_ok() {
                 generation
@@ -282,7 +271,7 @@ mod tests {
         for (received, expected) in [
             (7_200_000, Err(RejectedUpdate::Suspended)),
             (60_001, Err(RejectedUpdate::Suspended)),
-            (60_000, Ok(CacheChange::Changed)),
+            (60_000, Ok(())),
         ] {
             let arrival = Arrival::Answer {
                 sent: MonoMs(0),
@@ -370,9 +359,6 @@ mod tests {
             (Position(7), "")
         );
         assert_eq!(cache.update(bundle(6, "a"), at(0)), OLDER);
-        assert_eq!(
-            cache.update(bundle(8, "a"), at(0)),
-            Ok(CacheChange::Changed)
-        );
+        assert_eq!(cache.update(bundle(8, "a"), at(0)), Ok(()));
     }
 }

@@ -220,8 +220,7 @@ impl Snapshot {
         self.content().map_or("", |c| &c.bundle.sandbox_name)
     }
 
-    /// The user whose tokens the sandbox gets from connectors. Replicas before 0.1.5 do not send
-    /// it.
+    /// The user whose tokens the sandbox gets from connectors.
     pub fn user(&self) -> Option<&str> {
         let user = self.content()?.bundle.user.as_str();
         (!user.is_empty()).then_some(user)
@@ -244,7 +243,7 @@ impl Snapshot {
     }
 
     /// The key for [`AgentConnection::report_calls`](crate::AgentConnection::report_calls). Empty
-    /// without a bundle, and from replicas before release 0.1.4.
+    /// without a bundle.
     pub fn report_key(&self) -> &str {
         self.content().map_or("", |c| &c.bundle.report_key)
     }
@@ -651,7 +650,7 @@ impl<'a> Credential<'a> {
         &self.content.provider
     }
 
-    /// The provider's id; `None` from replicas before release 0.1.3.
+    /// The provider's id, if the bundle has it.
     pub fn provider_id(self) -> Option<&'a str> {
         self.content.provider_id.as_deref()
     }
@@ -662,12 +661,12 @@ impl<'a> Credential<'a> {
     }
 
     /// The scopes with which its tokens are requested, or else those of its login; empty for a static
-    /// value, and from older replicas.
+    /// value.
     pub fn scopes(self) -> &'a [String] {
         &self.content.scopes
     }
 
-    /// Whether its tokens come from a person's login. Always false with replicas before 0.1.11.
+    /// Whether its tokens come from a person's login.
     pub fn is_login(self) -> bool {
         self.content.is_login
     }

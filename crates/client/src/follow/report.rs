@@ -57,14 +57,11 @@ impl ActiveEndpoint {
             workspace: self.workspace.clone(),
             ..report
         };
-        let attempt = async {
-            let request = authenticated(self.source.as_deref(), request).await?;
-            let answer = BundlesClient::new(self.channel.clone())
-                .report_token(request)
-                .await;
-            answer.map_err(|status| CallFailure::from_call(&status))
-        };
-        let answer = self.with_timeout(attempt).await?;
+        let mut client = BundlesClient::new(self.channel.clone());
+        let answer = self
+            .call(request, |request| client.report_token(request))
+            .await?;
+
         let report = match answer.outcome() {
             Outcome::Due => Report::Due,
             Outcome::Superseded => Report::Superseded,
@@ -82,35 +79,35 @@ impl ActiveEndpoint {
             workspace: self.workspace.clone(),
             report: Some(report),
         };
-        let attempt = async {
-            let request = authenticated(self.source.as_deref(), request).await?;
-            let answer = CallsClient::new(self.channel.clone())
-                .report_calls(request)
-                .await;
-            answer.map_err(|status| CallFailure::from_call(&status))
-        };
-        self.with_timeout(attempt).await.map(drop)
+        let mut client = CallsClient::new(self.channel.clone());
+        self.call(request, |request| client.report_calls(request))
+            .await
+            .map(drop)
     }
 
     pub(crate) async fn check_in(
         &self,
         request: v1::CheckInRequest,
     ) -> Result<v1::CheckInResponse, Error> {
-        let attempt = async {
-            let request = authenticated(self.source.as_deref(), request).await?;
-            let answer = CallsClient::new(self.channel.clone())
-                .check_in(request)
-                .await;
-            answer.map_err(|status| CallFailure::from_call(&status))
-        };
-        self.with_timeout(attempt).await
+        let mut client = CallsClient::new(self.channel.clone());
+        self.call(request, |request| client.check_in(request)).await
     }
 
-    /// Runs one call without retries, and converts its failure to the library's error.
-    async fn with_timeout<T>(
+    /// Makes one call without retries, and converts its failure to the library's error.
+    async fn call<M, T, F>(
         &self,
-        attempt: impl Future<Output = Result<tonic::Response<T>, CallFailure>>,
-    ) -> Result<T, Error> {
+        message: M,
+        method: impl FnOnce(tonic::Request<M>) -> F,
+    ) -> Result<T, Error>
+    where
+        F: Future<Output = tonic::Result<tonic::Response<T>>>,
+    {
+        let attempt = async {
+            let request = authenticated(self.source.as_deref(), message).await?;
+            let answer = method(request).await;
+            answer.map_err(|status| CallFailure::from_call(&status))
+        };
+
         let late = |_| Error::Unanswered(format!("no answer within {:?}", self.bound));
         let failed = |failure: CallFailure| match failure.kind.refusal() {
             Some(refusal) => refusal.clone().into(),

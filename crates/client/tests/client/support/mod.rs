@@ -105,7 +105,6 @@ struct State {
     bundle: Option<v1::Bundle>,
     staleness_ms: u64,
     no_leader: bool,
-    reports_overload: bool,
     /// Its id, and the number of replicas in its cluster.
     member: (u64, u32),
 }
@@ -143,7 +142,6 @@ impl Replica {
             bundle: Some(bundle),
             staleness_ms: 0,
             no_leader: false,
-            reports_overload: false,
         };
         let mut replica = Self {
             address,
@@ -231,11 +229,6 @@ impl Replica {
 
     pub fn regain_leader(&self) {
         self.state.send_modify(|state| state.no_leader = false);
-    }
-
-    pub fn report_overload(&self, is_overloaded: bool) {
-        self.state
-            .send_modify(|state| state.reports_overload = is_overloaded);
     }
 
     pub fn member(&self, id: u64, of: u32) {
@@ -334,7 +327,7 @@ impl Service {
             bundle: (!held).then_some(bundle),
             staleness_ms: state.staleness_ms,
             no_leader: state.no_leader,
-            overloaded: state.reports_overload,
+            overloaded: false,
             server_time_ms: self.clock.now(),
         }
     }
