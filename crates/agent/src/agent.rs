@@ -190,19 +190,6 @@ impl Agent {
         recorder.map_or_else(Vec::new, |recorder| recorder.findings.lines(has_tokens))
     }
 
-    /// The causes of its program's failure that the agent can neither see nor rule out.
-    pub fn possible_causes(&self) -> Vec<String> {
-        let recorder = self.state.recorder.as_ref();
-        recorder.map_or_else(Vec::new, |recorder| {
-            recorder.findings.possible_causes(self.is_isolated())
-        })
-    }
-
-    pub(crate) fn is_isolated(&self) -> bool {
-        let program = self.state.program.get();
-        program.is_some_and(|program| program.is_isolated)
-    }
-
     /// The program's last call, if it had no token and is not known to have succeeded.
     pub fn last_tokenless_call(&self) -> Option<TokenlessCall> {
         self.state.recorder.as_ref()?.findings.last_tokenless_call()
@@ -236,24 +223,6 @@ impl Agent {
             credentials.any(|c| c.provider() == provider && lacks_working_token(snapshot, c))
         })
         .await;
-    }
-
-    /// The providers that have credentials in the sandbox, but no route.
-    pub fn unrouted_providers(&self) -> BTreeSet<String> {
-        let snapshot = self.state.client.snapshot();
-        snapshot
-            .credentials()
-            .map(|credential| credential.provider())
-            .filter(|name| snapshot.routes().all(|route| route.provider() != *name))
-            .map(str::to_owned)
-            .collect()
-    }
-
-    /// Whether a variable of `provider` tells the program about `host`.
-    pub fn has_variable_with(&self, provider: &str, host: &str) -> bool {
-        let snapshot = self.state.client.snapshot();
-        let mut variables = snapshot.plain().iter();
-        variables.any(|variable| variable.provider == provider && variable.value.contains(host))
     }
 
     /// The logins that the sandbox's user has to complete before the attached connectors, which are

@@ -86,7 +86,7 @@ impl Agent {
         let mut replaced = &self.served_by_metadata() | &rival_variables(&snapshot);
 
         // An isolated command has a switch only if the user has named it.
-        if !self.is_isolated() {
+        if !self.state.program.get().is_some_and(|p| p.is_isolated) {
             replaced.extend(rival_switches(&snapshot));
         }
         replaced

@@ -171,7 +171,12 @@ impl ErrorResponse {
 
     /// The response in the error format of this dialect.
     pub(crate) fn response(&self, dialect: Dialect) -> Response<Body> {
-        let mut response = json_response(self.status, &self.body(dialect));
+        self.response_with(&self.body(dialect))
+    }
+
+    /// The response with this body.
+    pub(crate) fn response_with(&self, body: &Value) -> Response<Body> {
+        let mut response = json_response(self.status, body);
         let headers = response.headers_mut();
         self.mark(headers);
         if let Some(retry_after) = self.retry_after {

@@ -58,6 +58,6 @@ pub use program::{Signals, run};
 pub use proxy::hints::BlockedBy;
 pub use router::check::{CheckAnswer, CheckError, check_route};
 pub use shared::SharedAgent;
-pub use telemetry::findings::{ApiFailure, FINDINGS_MAX, Finding, TokenlessCall};
+pub use telemetry::findings::{FINDINGS_MAX, Finding, TokenlessCall};
 pub use telemetry::metrics::Metrics;
 pub use upstream::UpstreamLimits;

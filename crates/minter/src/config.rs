@@ -45,10 +45,6 @@ pub struct Config {
     /// The HTTP proxies on the way to issuers.
     #[serde(skip)]
     pub proxies: Proxies,
-    /// Whether the environment names a proxy that no rule uses. A failed connection then mentions
-    /// it.
-    #[serde(skip)]
-    pub ignores_proxy_variable: bool,
     /// Additional trusted CA certificates, in PEM.
     pub ca_certificates: Vec<String>,
     /// The files that `ca_certificates` were read from. New connections follow their changes.
@@ -81,7 +77,6 @@ impl Default for Config {
             commands: BTreeMap::new(),
             commands_dir: None,
             proxies: Proxies::default(),
-            ignores_proxy_variable: false,
             ca_certificates: Vec::new(),
             ca_files: Vec::new(),
             connect_timeout_ms: 5_000,

@@ -40,7 +40,6 @@ fn answer(bytes: &[u8]) -> Option<IssuerResponse> {
     let name = http::HeaderName::from_bytes(&header[..colon]).ok()?;
     let value = HeaderValue::from_bytes(header[colon + 1..].trim_ascii()).ok()?;
     Some(IssuerResponse {
-        host: "issuer.example".to_owned(),
         status,
         headers: HeaderMap::from_iter([(name, value)]),
         body: Some(Zeroizing::new(lines.next()?.to_vec())),

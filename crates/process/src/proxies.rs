@@ -73,14 +73,10 @@ pub fn from_environment() -> Proxies {
     Proxies::new(&rule, None, variable).unwrap_or_default()
 }
 
-/// Whether the environment names a proxy although there are no rules, so that it is not used.
-pub fn is_ignored(rules: &[ProxyRule]) -> bool {
-    is_set() && rules.is_empty()
-}
-
-/// The warning for that case. `setting` is the name of the setting that holds the rules.
+/// The warning if the environment names a proxy although there are no rules, so that it is not used.
+/// `setting` is the name of the setting that holds the rules.
 pub fn unused(rules: &[ProxyRule], setting: &str) -> Option<String> {
-    is_ignored(rules).then(|| {
+    (is_set() && rules.is_empty()).then(|| {
         format!(
             "HTTPS_PROXY is set but not used; set {setting} to `environment` to use it, or to \
              `*=direct`"

@@ -21,7 +21,7 @@ mod request;
 mod violation;
 
 use evermint_client::placeholder::host_matches;
-use evermint_client::{AccessPolicy, QueryPattern, RequestPattern, RuleSet};
+use evermint_client::{AccessPolicy, Credential, QueryPattern, RequestPattern, RuleSet};
 use evermint_core::access::AccessLevel;
 use evermint_core::wildcard;
 use http::{HeaderMap, Method, Uri};
@@ -31,6 +31,7 @@ use violation::Source;
 pub(crate) use violation::{Violation, ViolationKind};
 
 use crate::model_api::json_object::JsonObject;
+use crate::upstream::port_of;
 use crate::vendor::host::escapes_slashes_in_names;
 
 /// A request as the API would get it.
@@ -101,6 +102,21 @@ pub(crate) fn check_anonymous(
     (!is_public_read).then_some(violation)
 }
 
+/// Whether the rules of a credential allow a request without headers and without a body.
+pub(crate) fn allows_bare(credential: Credential<'_>, method: &Method, uri: &Uri) -> bool {
+    let request = AccessRequest {
+        method,
+        uri,
+        headers: &HeaderMap::new(),
+        is_upgrade: false,
+        content: Content::default(),
+    };
+    let violation = credential
+        .access()
+        .and_then(|policy| check(policy, &request));
+    violation.is_none_or(|violation| violation.is_audit)
+}
+
 /// Whether a rule set allows less than everything.
 fn restricts(set: &RuleSet) -> bool {
     set.access != AccessLevel::Full.as_str() || !set.deny_rules.is_empty() || set.mcp.is_some()
@@ -121,14 +137,11 @@ pub(crate) fn check(policy: &AccessPolicy, request: &AccessRequest<'_>) -> Optio
     } else {
         endpoints.iter().any(|set| set.allow_encoded_slash)
     };
+    let query = request.uri.query().unwrap_or_default();
     let meanings = Meanings {
         request,
-        query: request.uri.query().unwrap_or_default(),
-        other_methods: request::other_methods(
-            request.headers,
-            request.uri.query().unwrap_or_default(),
-            request.is_upgrade,
-        ),
+        query,
+        other_methods: request::other_methods(request.headers, query, request.is_upgrade),
         path: NormalPath::parse(request.uri.path(), slash),
     };
     if let Some(set) = sets.attachment
@@ -150,17 +163,12 @@ pub(crate) fn check(policy: &AccessPolicy, request: &AccessRequest<'_>) -> Optio
 
 /// Whether a profile's rule set applies to the host and the port of `uri`.
 fn is_for(set: &RuleSet, uri: &Uri) -> bool {
-    let default_port = if uri.scheme_str() == Some("http") {
-        80
-    } else {
-        443
-    };
     let host = uri
         .host()
         .unwrap_or_default()
         .trim_matches(['[', ']'])
         .trim_end_matches('.');
-    set.port == u32::from(uri.port_u16().unwrap_or(default_port))
+    set.port == u32::from(port_of(uri))
         && (set.host.eq_ignore_ascii_case(host)
             || set.host.contains(['*', '?', '['])
                 && host_matches(&set.host, &host.to_ascii_lowercase()))

@@ -112,17 +112,10 @@ pub(super) fn allows_call(models: &[String], path: &str, body: Option<&JsonObjec
     } else if !is_model_call(path) || path.split('/').any(selects_model) {
         return false;
     }
-    // Some servers ignore the case of JSON keys, so `Model` counts too. `to_uppercase` also catches
-    // non-ASCII letters whose upper case is ASCII, such as the dotless i.
-    for name in body.names() {
-        let folded = name.to_uppercase();
-        if MODEL
-            .iter()
-            .any(|known| known.eq_ignore_ascii_case(&folded))
-        {
-            named.push(body.text(name));
-        }
+    for name in body.names().filter(|name| is_one_of(name, &MODEL)) {
+        named.push(body.text(name));
     }
+
     let is_allowed = |model: &Option<String>| model.as_ref().is_some_and(|m| is_among(models, m));
     !named.is_empty() && named.iter().all(is_allowed) && !has_fallbacks(body)
 }
@@ -137,16 +130,18 @@ fn selects_model(segment: &str) -> bool {
 /// Whether a body has one of the `FALLBACKS` keys, in any case. Such a request is refused whichever
 /// models it lists.
 pub(super) fn has_fallbacks(body: &JsonObject) -> bool {
-    body.names().any(|name| {
-        let folded = if name.is_ascii() {
-            Cow::Borrowed(name)
-        } else {
-            name.to_uppercase().into()
-        };
-        FALLBACKS
-            .iter()
-            .any(|known| known.eq_ignore_ascii_case(&folded))
-    })
+    body.names().any(|name| is_one_of(name, &FALLBACKS))
+}
+
+/// Some servers ignore the case of JSON keys, so `Model` counts too. `to_uppercase` also catches
+/// non-ASCII letters whose upper case is ASCII, such as the dotless i.
+fn is_one_of(name: &str, keys: &[&str]) -> bool {
+    let folded = if name.is_ascii() {
+        Cow::Borrowed(name)
+    } else {
+        name.to_uppercase().into()
+    };
+    keys.iter().any(|key| key.eq_ignore_ascii_case(&folded))
 }
 
 /// Whether a request to open a WebSocket is allowed. `query` has its decoded query parameters.

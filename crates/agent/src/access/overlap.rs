@@ -9,10 +9,10 @@ use evermint_client::placeholder::host_matches;
 use evermint_client::{Credential, Snapshot};
 use evermint_environment::place::given_setting;
 use evermint_environment::vertex;
-use http::{HeaderMap, Method, Uri};
+use http::{Method, Uri};
 
 use super::policy::RuleSets;
-use super::{AccessRequest, Content, check, restricts};
+use super::{allows_bare, restricts};
 
 /// Calls of models at Google and AWS, and any other write. A provider that refuses them all is no way
 /// around.
@@ -85,20 +85,8 @@ fn are_for_different_services(one: Credential<'_>, other: Credential<'_>) -> boo
 }
 
 fn may_write(credential: Credential<'_>, host: &str) -> bool {
-    let Some(policy) = credential.access() else {
-        return true;
-    };
     let mut urls = PROBES
         .iter()
         .filter_map(|path| format!("https://{host}{path}").parse::<Uri>().ok());
-    urls.any(|uri| {
-        let request = AccessRequest {
-            method: &Method::POST,
-            uri: &uri,
-            headers: &HeaderMap::new(),
-            is_upgrade: false,
-            content: Content::default(),
-        };
-        check(policy, &request).is_none_or(|violation| violation.is_audit)
-    })
+    urls.any(|uri| allows_bare(credential, &Method::POST, &uri))
 }

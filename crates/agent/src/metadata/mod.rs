@@ -209,7 +209,7 @@ pub(crate) fn warn_of_further_live_tokens(state: &AgentState, metadata: &Metadat
                 "--metadata azure gives the program the live token of provider {name}; to serve \
                  only one provider, use --metadata azure=NAME"
             );
-            state.hints.warn_once(&text, &text);
+            state.hints.warn_once(&text);
         }
     }
 }

@@ -75,7 +75,7 @@ pub(super) fn remove_foreign_credentials(
     let in_query = remove_from_query(resolver, &places, endpoint, is_read, head.uri_mut())?;
     if in_headers || in_query {
         let text = removal(endpoint);
-        state.hints.warn_once(&text, &text);
+        state.hints.warn_once(&text);
     }
     Ok(in_headers || in_query)
 }
@@ -114,7 +114,7 @@ pub(super) fn check_anonymous(
     record: &mut CallRecord,
 ) -> Result<(), ErrorResponse> {
     let mut refusal = None;
-    for credential in bound_to(snapshot, endpoint) {
+    for credential in endpoint.credentials(snapshot) {
         let violation = credential
             .access()
             .and_then(|policy| access::check_anonymous(policy, request));
@@ -140,17 +140,11 @@ pub(super) fn foreign_credential(endpoint: &ProxyTarget) -> ErrorResponse {
     ErrorResponse::new(StatusCode::FORBIDDEN, "foreign-credential", text)
 }
 
-fn bound_to<'a>(
-    snapshot: &'a Snapshot,
-    endpoint: &'a ProxyTarget,
-) -> impl Iterator<Item = Credential<'a>> {
-    let credentials = snapshot.credentials();
-    credentials.filter(|c| c.endpoint(&endpoint.host, endpoint.port).is_some())
-}
-
 /// The parts of a request in which the endpoint's credentials are sent.
 fn token_places<'a>(snapshot: &'a Snapshot, endpoint: &'a ProxyTarget) -> Vec<&'a Auth> {
-    let variables = bound_to(snapshot, endpoint).flat_map(Credential::variables);
+    let variables = endpoint
+        .credentials(snapshot)
+        .flat_map(Credential::variables);
     variables.map(|variable| &variable.auth).collect()
 }
 

@@ -25,7 +25,7 @@ use crate::error::Error;
 use crate::proxy::ca::host_of;
 use crate::proxy::target::ProxyTarget;
 use crate::upstream::PlainConnection;
-use crate::upstream::connector::{NextHop, unused_proxy_hint};
+use crate::upstream::connector::NextHop;
 
 /// Which addresses are protected as local, besides link-local addresses and metadata services.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -265,11 +265,6 @@ impl Destinations {
         addresses
             .into_iter()
             .try_for_each(|address| self.check(endpoint, address))
-    }
-
-    /// See [`unused_proxy_hint`].
-    pub(crate) fn proxy_hint(&self) -> &'static str {
-        unused_proxy_hint(&self.proxies)
     }
 
     /// Opens a tunnel to `endpoint`, through the proxy of its host if there is one.

@@ -1,12 +1,12 @@
 //! The error responses of the forward proxy.
 
-use http::header::{CONTENT_TYPE, RETRY_AFTER};
+use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, Response, StatusCode};
 use hyper::ext::ReasonPhrase;
 use percent_encoding::{CONTROLS, utf8_percent_encode};
 use serde_json::{Value, json};
 
-use crate::error_response::{ErrorResponse, json_response};
+use crate::error_response::ErrorResponse;
 use crate::model_api::call::Dialect;
 use crate::proxy::destination::NoConnection;
 use crate::proxy::hints::BlockedBy;
@@ -40,7 +40,6 @@ pub(super) fn connection_error(
         NoConnection::Local(_) | NoConnection::Own => (StatusCode::FORBIDDEN, "local-address"),
     };
     let hint = match error {
-        NoConnection::Unreachable(_) if !endpoint.is_loopback() => state.destinations.proxy_hint(),
         // Servers print this address when they start, so programs copy it.
         NoConnection::Local(ip) if ip.is_unspecified() => {
             "; for a server that the program has started itself, use localhost instead"
@@ -104,17 +103,9 @@ pub(super) fn add_general_members(error_response: &ErrorResponse, body: &mut Val
     error_response.describe(body);
 }
 
-/// `body` has only the member `error`.
 fn refuse_with_body(error_response: &ErrorResponse, mut body: Value) -> Response<Body> {
     add_general_members(error_response, &mut body);
-    let mut response = json_response(error_response.status, &body);
-    error_response.mark(response.headers_mut());
-    if let Some(pause) = error_response.retry_after {
-        response
-            .headers_mut()
-            .insert(RETRY_AFTER, pause.as_secs().max(1).into());
-    }
-    response
+    error_response.response_with(&body)
 }
 
 /// Like [`refuse`], for a request that may be a `CONNECT`. Clients discard the headers and the body
@@ -138,12 +129,7 @@ pub(crate) fn refuse_with_phrase(error_response: &ErrorResponse) -> Response<Bod
 /// An HTTP error for an MCP client whose message has no id, or none that the agent can read. Clients show
 /// the message of a JSON-RPC error, and hide that of any other body.
 pub(super) fn refuse_mcp(error_response: &ErrorResponse) -> Response<Body> {
-    let mut body = json_rpc_error(error_response, &Value::Null);
-    add_general_members(error_response, &mut body);
-
-    let mut response = json_response(error_response.status, &body);
-    error_response.mark(response.headers_mut());
-    response
+    refuse_with_body(error_response, json_rpc_error(error_response, &Value::Null))
 }
 
 /// The reply to the request with this id. It has no other members, because some clients refuse them.

@@ -11,10 +11,10 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use evermint_client::{Credential, Snapshot};
 use http::header::{AUTHORIZATION, USER_AGENT};
-use http::{HeaderMap, HeaderValue, Method, Request, Uri};
+use http::{HeaderValue, Method, Request, Uri};
 use http_body_util::{BodyExt as _, Limited};
 
-use crate::access::{self, AccessRequest, Content};
+use crate::access;
 use crate::proxy::target::ProxyTarget;
 use crate::state::AgentState;
 use crate::upstream::body;
@@ -44,10 +44,9 @@ fn installations<'a>(
     snapshot: &'a Snapshot,
     endpoint: &'a ProxyTarget,
 ) -> impl Iterator<Item = Credential<'a>> {
-    snapshot.credentials().filter(|credential| {
+    endpoint.credentials(snapshot).filter(|credential| {
         let token = credential.token().value();
         token.is_some_and(|token| token.expose().starts_with(INSTALLATION_TOKEN_PREFIX))
-            && credential.endpoint(&endpoint.host, endpoint.port).is_some()
             && enterprise_server(*credential).is_none() == is_github_com(&endpoint.host)
     })
 }
@@ -128,24 +127,9 @@ fn owner_in<'a>(host: &str, path: &'a str) -> Option<&'a str> {
 async fn fit(state: &AgentState, installation: Credential<'_>, uri: &Uri, owner: &str) -> Fit {
     match owner_of(state, installation).await {
         Some(known) if known.eq_ignore_ascii_case(owner) => Fit::Yes,
-        None if may_get(installation, uri) => Fit::Unknown,
+        None if access::allows_bare(installation, &Method::GET, uri) => Fit::Unknown,
         Some(_) | None => Fit::No,
     }
-}
-
-/// Whether the credential's access rules allow a GET of `uri`.
-fn may_get(credential: Credential<'_>, uri: &Uri) -> bool {
-    let request = AccessRequest {
-        method: &Method::GET,
-        uri,
-        headers: &HeaderMap::new(),
-        is_upgrade: false,
-        content: Content::default(),
-    };
-    let violation = credential
-        .access()
-        .and_then(|policy| access::check(policy, &request));
-    violation.is_none_or(|violation| violation.is_audit)
 }
 
 async fn owner_of(state: &AgentState, installation: Credential<'_>) -> Option<String> {
@@ -182,7 +166,7 @@ async fn look_up_owner(state: &AgentState, installation: Credential<'_>) -> Opti
     let uri: Uri = format!("https://{api}/installation/repositories?per_page=1")
         .parse()
         .ok()?;
-    if !may_get(installation, &uri) {
+    if !access::allows_bare(installation, &Method::GET, &uri) {
         return None;
     }
 
@@ -208,7 +192,7 @@ async fn look_up_owner(state: &AgentState, installation: Credential<'_>) -> Opti
 
     let response = state
         .upstream()
-        .call(request.body(body::empty()).ok()?, None)
+        .call(request.body(body::empty()).ok()?)
         .await
         .ok()?;
     let content = Limited::new(response.into_body(), LOOKUP_BYTES_MAX)
@@ -221,8 +205,8 @@ async fn look_up_owner(state: &AgentState, installation: Credential<'_>) -> Opti
         .map(str::to_owned)
 }
 
-/// The host and port of the installation's GitHub Enterprise Server, if it has one. Replicas up to
-/// 0.1.5 allow such a token at github.com too, but the agent must not send it there by itself.
+/// The host and port of the installation's GitHub Enterprise Server, if it has one. A profile can
+/// allow such a token at github.com too, but the agent must not send it there by itself.
 fn enterprise_server(installation: Credential<'_>) -> Option<String> {
     let server = installation
         .endpoints()

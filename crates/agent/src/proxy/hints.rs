@@ -1,8 +1,7 @@
 //! Helps the user understand why a program's request failed or got no token.
 //!
-//! The agent replaces placeholders only at the endpoints of their provider. This module warns if
-//! the program connects to a similar host, where that does not happen. It also remembers the hosts
-//! that were blocked, so that the command line can suggest the options that would allow them.
+//! It logs each warning only once, and remembers the hosts that were blocked, so that the command
+//! line can suggest the options that would allow them.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
@@ -14,7 +13,7 @@ use evermint_core::suggestion::Target;
 
 use crate::proxy::target::ProxyTarget;
 
-/// Subjects for which one sandbox gets a hint.
+/// Warnings that are logged for one sandbox.
 const HINTS_MAX: usize = 16;
 
 /// Blocked hosts that are remembered for one sandbox.
@@ -22,9 +21,6 @@ const BLOCKED_MAX: usize = 32;
 
 /// The longest DNS name with a port, in bytes.
 const ENDPOINT_MAX: usize = 260;
-
-/// The variable and the setting with the region of a provider at AWS.
-const REGION_SETTING: &str = "AWS_REGION";
 
 /// What kept a program from reaching a host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -39,7 +35,6 @@ pub enum BlockedBy {
 
 #[derive(Default)]
 pub(crate) struct Hints {
-    /// The subjects, such as hosts, about which a warning has been logged.
     warned: Mutex<BTreeSet<String>>,
     blocked: Mutex<BTreeSet<(BlockedBy, String)>>,
 }
@@ -83,23 +78,10 @@ impl Hints {
             .collect()
     }
 
-    /// Warns once about a tunnel to a host that seems to belong to an attached service. The
-    /// program may be sending a placeholder there, which the agent cannot see or replace.
-    pub(crate) fn tunnelled(&self, snapshot: &Snapshot, endpoint: &ProxyTarget, target: &Target) {
-        let Some(hint) = withheld(snapshot, endpoint, target)
-            .or_else(|| other_region(snapshot, &endpoint.host, target))
-            .or_else(|| related(snapshot, &endpoint.host))
-        else {
-            return;
-        };
-
-        self.warn_once(&endpoint.host, &hint);
-    }
-
-    /// Logs a warning, unless there has been one about `subject`.
-    pub(crate) fn warn_once(&self, subject: &str, text: &str) {
+    /// Logs a warning, unless it has been logged before.
+    pub(crate) fn warn_once(&self, text: &str) {
         let mut warned = self.warned.lock().unwrap_or_else(PoisonError::into_inner);
-        if warned.len() < HINTS_MAX && warned.insert(subject.to_owned()) {
+        if warned.len() < HINTS_MAX && warned.insert(text.to_owned()) {
             tracing::warn!("{text}");
         }
     }
@@ -148,57 +130,6 @@ pub(crate) fn withheld(
     ))
 }
 
-/// Explains why a host gets no token, if it is an endpoint of a provider in another region.
-fn other_region(snapshot: &Snapshot, host: &str, target: &Target) -> Option<String> {
-    let mut regions = snapshot.plain().iter().filter(|v| v.key == REGION_SETTING);
-    let (credential, ours, theirs) = regions.find_map(|region| {
-        snapshot.credentials().find_map(|credential| {
-            let mut endpoints = credential.endpoints().iter();
-            let theirs = endpoints.find_map(|e| replaced_label(&e.host, &region.value, host))?;
-            Some((credential, &region.value, theirs))
-        })
-    })?;
-
-    let provider = credential.provider();
-    let remedy = suggest!(
-        "provider update {} --config {}={}",
-        provider,
-        REGION_SETTING,
-        theirs
-    );
-    Some(format!(
-        "{host} gets no token for the placeholder of {}: provider {provider} is for the region \
-         {ours}; to use {theirs}, run {}",
-        credential.key(),
-        target.aim(remedy)
-    ))
-}
-
-/// The label that `host` has in the place of `label` in `endpoint`, if they are otherwise equal.
-fn replaced_label<'h>(endpoint: &str, label: &str, host: &'h str) -> Option<&'h str> {
-    let (before, after) = endpoint.split_once(&format!(".{label}."))?;
-    let other = host.strip_prefix(before)?.strip_suffix(after)?;
-    let other = other.strip_prefix('.')?.strip_suffix('.')?;
-
-    let is_label = other
-        .bytes()
-        .all(|b| b.is_ascii_alphanumeric() || b == b'-');
-    is_label.then_some(other)
-}
-
-/// Explains why a host whose name resembles that of an endpoint gets no token.
-fn related(snapshot: &Snapshot, host: &str) -> Option<String> {
-    let credential = snapshot
-        .credentials()
-        .find(|c| c.endpoints().iter().any(|e| is_related(&e.host, host)))?;
-    Some(format!(
-        "{host} gets no token for the placeholder of {}, which a redirect to a signed download does \
-         not need: {}",
-        credential.key(),
-        endpoints(credential)
-    ))
-}
-
 /// Lists the endpoints that get a credential, for a message.
 pub(crate) fn endpoints(credential: Credential<'_>) -> String {
     format!(
@@ -207,38 +138,4 @@ pub(crate) fn endpoints(credential: Credential<'_>) -> String {
         credential.provider(),
         listed(credential.endpoints())
     )
-}
-
-/// Whether two hosts seem to belong to one service: the second-level label of `host` begins with
-/// that of `bound`, as `githubusercontent` begins with `github`.
-fn is_related(bound: &str, host: &str) -> bool {
-    // Shorter labels are parts of addresses, or of suffixes such as co.uk.
-    let [bound, host] =
-        [bound, host].map(|name| name.rsplit('.').nth(1).filter(|label| label.len() > 3));
-    bound
-        .zip(host)
-        .is_some_and(|(bound, host)| host.starts_with(bound))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_host_that_differs_in_its_region_is_one_of_another_region() {
-        let other = |host| replaced_label("bedrock.us-east-1.amazonaws.com", "us-east-1", host);
-        assert_eq!(other("bedrock.us-west-2.amazonaws.com"), Some("us-west-2"));
-        assert_eq!(other("s3.us-west-2.amazonaws.com"), None);
-        assert_eq!(other("bedrock.a.b.amazonaws.com"), None);
-        assert_eq!(other("bedrock.amazonaws.com"), None);
-    }
-
-    #[test]
-    fn hosts_are_related_by_the_name_of_their_service() {
-        assert!(is_related("api.github.com", "gist.githubusercontent.com"));
-        assert!(is_related("slack.com", "api.slack.com"));
-        assert!(!is_related("api.github.com", "api.example.com"));
-        assert!(!is_related("a.co.uk", "b.co.uk"));
-        assert!(!is_related("10.0.0.1", "10.0.0.2"));
-    }
 }

@@ -47,9 +47,9 @@ pub(super) fn is_expected(state: &AgentState, endpoint: &ProxyTarget, head: &Par
             || credential.key().split('_').any(|word| word == "MCP")
             || policy.is_some_and(|policy| access::checks_mcp(policy, &head.uri))
     };
-    let snapshot = state.client.snapshot();
-    let mut credentials = snapshot.credentials();
-    credentials.any(|c| c.endpoint(&endpoint.host, endpoint.port).is_some() && is_for_mcp(c))
+    endpoint
+        .credentials(&state.client.snapshot())
+        .any(is_for_mcp)
 }
 
 /// Asks the server for a stream without compression.

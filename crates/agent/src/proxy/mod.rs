@@ -206,9 +206,9 @@ pub(crate) async fn connect(
     };
 
     record.decide(|| "no provider is for this host, so the tunnel is relayed unread".to_owned());
-    state
-        .hints
-        .tunnelled(&state.client.snapshot(), &endpoint, &state.target);
+    if let Some(hint) = hints::withheld(&state.client.snapshot(), &endpoint, &state.target) {
+        state.hints.warn_once(&hint);
+    }
     state.metrics.tunnelled.inc();
     let gained = until_gained(Arc::clone(state), endpoint);
     state.tasks.spawn(async move {
@@ -261,10 +261,9 @@ fn until_gained(state: Arc<AgentState>, endpoint: ProxyTarget) -> impl Future<Ou
     let attached = Vec::from_iter(snapshot.credentials().map(|c| c.provider().to_owned()));
 
     let is_gained = move || {
-        state.client.snapshot().credentials().any(|credential| {
-            credential.endpoint(&endpoint.host, endpoint.port).is_some()
-                && attached.iter().any(|name| name == credential.provider())
-        })
+        let snapshot = state.client.snapshot();
+        let mut bound = endpoint.credentials(&snapshot);
+        bound.any(|credential| attached.iter().any(|name| name == credential.provider()))
     };
     async move {
         while !is_gained() {
@@ -284,7 +283,7 @@ fn intercept(
     kind: fn(ProxyTarget, Scheme) -> ConnectionKind,
 ) -> Response<Body> {
     if let Some(recorder) = &state.recorder {
-        recorder.findings.note_tunnel(&endpoint.host);
+        recorder.findings.note_tunnel();
     }
 
     let inside = server.in_tunnel_of(state);
@@ -532,7 +531,9 @@ async fn exchange(
     let reading = OriginalRequest::read(state, endpoint, outgoing, body, wanted);
     let original = exchange.in_time(reading).await??;
     if original.has_lost_credential {
-        exchange.record().suspect(confinement::removal(endpoint));
+        exchange
+            .record()
+            .set_removal(confinement::removal(endpoint));
     }
     if wanted == WantedBody::Key
         && let ProgramBody::Whole(form) = body
@@ -553,18 +554,15 @@ async fn exchange(
     // If the request needs a token that the cluster is about to get, wait for it instead of
     // failing.
     let lacks_token = |snapshot: &Snapshot| {
-        let mut bound = snapshot.credentials();
-        let is_bound = |c: Credential<'_>| c.endpoint(&endpoint.host, endpoint.port).is_some();
-        bound.any(|c| is_expected(c.token()) && is_bound(c) && original.names(c))
+        let mut bound = endpoint.credentials(snapshot);
+        bound.any(|c| is_expected(c.token()) && original.names(c))
     };
     exchange.wait_for_token(lacks_token).await;
 
     let failed = |failure: &UpstreamFailure| {
         let (status, reason) = match failure {
             UpstreamFailure::Unreachable(_) | UpstreamFailure::Unprocessed(_) => UNREACHABLE,
-            UpstreamFailure::Broken(_) | UpstreamFailure::ResponseTimeout => {
-                (StatusCode::BAD_GATEWAY, "upstream-broken")
-            }
+            UpstreamFailure::Broken(_) => (StatusCode::BAD_GATEWAY, "upstream-broken"),
         };
         ErrorResponse::new(status, reason, format!("{endpoint}: {failure}"))
     };

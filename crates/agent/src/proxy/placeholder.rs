@@ -313,9 +313,9 @@ fn policies_at<'a>(
     snapshot: &'a Snapshot,
     endpoint: &'a ProxyTarget,
 ) -> impl Iterator<Item = &'a AccessPolicy> {
-    let credentials = snapshot.credentials();
-    let bound = credentials.filter(|c| c.endpoint(&endpoint.host, endpoint.port).is_some());
-    bound.filter_map(Credential::access)
+    endpoint
+        .credentials(snapshot)
+        .filter_map(Credential::access)
 }
 
 /// Whether a server may read a body as a form, even if it is also valid JSON.

@@ -94,7 +94,7 @@ pub(super) fn confine<B>(
         "{}, so its calls of models go to {region}",
         conflict(provider, region, chosen)
     );
-    state.hints.warn_once(&text, &text);
+    state.hints.warn_once(&text);
     *request.uri_mut() = moved;
     request.headers_mut().remove(HOST);
     Ok(Some(ProxyTarget {

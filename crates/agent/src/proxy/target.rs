@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use evermint_client::{Credential, Snapshot};
 use evermint_core::network::is_loopback;
 use http::uri::{Authority, Scheme};
 
@@ -27,6 +28,15 @@ impl ProxyTarget {
     /// Whether a URL with this authority and scheme leads here.
     pub(super) fn is(&self, authority: &Authority, scheme: &Scheme) -> bool {
         Self::from_authority(authority, Some(default_port(scheme))).as_ref() == Some(self)
+    }
+
+    /// The sandbox's credentials that may be sent here.
+    pub(super) fn credentials<'a>(
+        &self,
+        snapshot: &'a Snapshot,
+    ) -> impl Iterator<Item = Credential<'a>> {
+        let credentials = snapshot.credentials();
+        credentials.filter(|c| c.endpoint(&self.host, self.port).is_some())
     }
 
     /// Whether it is `inference.local`, the agent's own name for calls to models.

@@ -17,7 +17,7 @@ use http_body_util::BodyExt as _;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use serde_json::{Value, json};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::timeout;
 
 use crate::error_response::ErrorResponse;
 use crate::model_api::call::{RoutableCall, segment};
@@ -112,11 +112,10 @@ pub async fn check_route(
     let authorities = authorities.map_err(|_| not_possible("the CA certificates are not PEM"))?;
     let tls = crate::upstream::trust::client_config(&authorities, None);
     let upstream = Connectors::new(CONNECT_TIMEOUT, Arc::new(proxies), tls).client();
-    let deadline = Instant::now() + CHECK_TIMEOUT;
     let calling = Box::pin(async {
         let (mut call, mut body) = (call, body);
         loop {
-            let (answer, text) = send(snapshot, route, &upstream, &call, &body, deadline).await?;
+            let (answer, text) = send(snapshot, route, &upstream, &call, &body).await?;
             match next_call(route, &call, &body, &text).filter(|_| answer.status >= 400) {
                 Some(next) => (call, body) = next,
                 None => return Ok::<_, ErrorResponse>(answer),
@@ -124,7 +123,7 @@ pub async fn check_route(
         }
     });
     let late = |_| CheckError::Failed(format!("no answer within {CHECK_TIMEOUT:?}"));
-    let answer = timeout_at(deadline, calling).await.map_err(late)?;
+    let answer = timeout(CHECK_TIMEOUT, calling).await.map_err(late)?;
     answer.map_err(|error| CheckError::Failed(printable(&error.message, route)))
 }
 
@@ -140,7 +139,6 @@ async fn send(
     upstream: &UpstreamClient,
     call: &RoutableCall,
     body: &Value,
-    deadline: Instant,
 ) -> Result<(CheckAnswer, String), ErrorResponse> {
     let (mut head, ()) = Request::new(()).into_parts();
     head.method = Method::POST;
@@ -170,7 +168,7 @@ async fn send(
         let request = routed.request(route, &attempts.current, &mut content)?;
         let host = request.uri().host().unwrap_or_default().to_owned();
 
-        let outcome = match upstream.call(request, deadline).await {
+        let outcome = match upstream.call(request).await {
             Ok(mut answer) => {
                 answer.extensions_mut().insert(Host(host));
                 Ok(answer.map(|body| body.map_err(BoxError::from).boxed_unsync()))

@@ -7,12 +7,10 @@
 
 use evermint_client::{CredentialHeader, Route, Unusable};
 use evermint_core::secret::Secret;
-use evermint_core::upstream::{CREDENTIAL_HEADERS, parameter_name};
+use evermint_core::upstream::parameter_name;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 
-use crate::callers::secret::KEY_HEADERS;
 use crate::error_response::ErrorResponse;
-use crate::telemetry::names;
 use crate::upstream::echo::SentSecret;
 
 /// Sets the headers whose values are credentials. They replace any header of the caller with the
@@ -57,28 +55,6 @@ pub(super) fn add_credential_headers(
         headers.insert(name, value);
     }
     Ok(())
-}
-
-/// After a 401 or 403, logs each header in `callers` that looks like a credential of the program's
-/// own. The agent removes those, which may be why the API refused the call.
-pub(crate) fn warn_of_removed_headers(route: Route<'_>, callers: &HeaderMap) {
-    for name in callers.keys().map(HeaderName::as_str) {
-        let is_credential = CREDENTIAL_HEADERS.iter().any(|word| name.contains(word));
-        let is_expected = KEY_HEADERS.contains(&name)
-            || name == "proxy-authorization"
-            || route
-                .credential_headers()
-                .iter()
-                .any(|header| header.name == name);
-        if is_credential && !is_expected {
-            tracing::warn!(
-                { names::ROUTE } = route.name(),
-                "the API refused a call from which the agent removed the program's header \
-                 {name}; if the API needs it, add it to the route (see --header in `evermint \
-                 inference set --help`)"
-            );
-        }
-    }
 }
 
 /// The secrets that the route sends in its headers, so that they can be kept out of responses and

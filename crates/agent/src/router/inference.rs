@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 
-use evermint_client::{Route, Snapshot};
+use evermint_client::Snapshot;
 use evermint_environment::protocols::serves;
 use evermint_environment::route_api::ApiForm;
 use evermint_metrics::Counted;
@@ -18,7 +18,6 @@ use http::{Request, Response, StatusCode};
 use crate::access::Content;
 use crate::error_response::ErrorResponse;
 use crate::model_api::call::{Dialect, RoutableCall};
-use crate::model_api::model_name::published;
 use crate::proxy::ca::OWN_HOSTS;
 use crate::router::attempts::{Attempts, Outcome};
 use crate::router::routed_call::{CallBody, RoutedCall, incoming};
@@ -34,7 +33,7 @@ use crate::upstream::first_token::is_expected;
 use crate::upstream::lease;
 use crate::upstream::request_body::RequestBody;
 use crate::upstream::time_limits::TimeLimits;
-use crate::vendor::request::{Conversion, convertible_model, needs_conversion};
+use crate::vendor::vertex_embeddings::{self, EmbeddingMethod};
 
 /// Answers one request, and records the call. Errors are written in the format of the caller's SDK.
 pub(crate) async fn serve(
@@ -186,7 +185,7 @@ async fn forward(
 
     let conversion = match (&converted_model, &mut content) {
         (Some(model), CallBody::JsonObject { members, .. }) => {
-            Some(Conversion::convert_request(model, members)?)
+            Some(EmbeddingMethod::convert_request(model, members)?)
         }
         _ => None,
     };
@@ -233,10 +232,10 @@ fn model_to_convert_for(
     route_name: Option<&str>,
     head: &Parts,
 ) -> Option<String> {
-    let model = convertible_model(call, head.uri.path())?;
+    let model = vertex_embeddings::requested_model(call, head.uri.path())?;
     let snapshot = state.client.snapshot();
     let route = route::choose(&snapshot, route_name, call, Some(&model)).ok()?;
-    needs_conversion(ApiForm::at(route.base_url()))
+    matches!(ApiForm::at(route.base_url()), ApiForm::VertexOpenAi(_))
         .then(|| route::model_for(route, call, Some(&model)).to_owned())
 }
 
@@ -283,44 +282,7 @@ async fn send(
         };
         let sending = send_to_route(&mut exchange, route, request, known, content.streamed());
         if let Some(response) = sending.await? {
-            let status = response.status();
-            if let Some(hint) = chosen_place(call, status).or(replaced_model(route, call, status)) {
-                exchange.record().suspect(hint);
-            }
             return Ok(response);
         }
     }
-}
-
-/// Says where the program's choice has sent a call, if that may be why the API responded with `status`.
-fn chosen_place(call: &RoutedCall<'_>, status: StatusCode) -> Option<String> {
-    match status {
-        StatusCode::NOT_FOUND => Some(format!(
-            "the call went to the region {}, which the program or one of your variables has chosen",
-            call.place.region.as_ref()?
-        )),
-        StatusCode::FORBIDDEN => Some(format!(
-            "the call went to the project {}, which one of your variables has chosen",
-            call.place.project.as_ref()?
-        )),
-        _ => None,
-    }
-}
-
-/// Says that the route has replaced the model, if that may be why the API responded with `status`.
-/// The API's error names a model or a parameter that makes no sense to the program's author.
-fn replaced_model(route: Route<'_>, call: &RoutedCall<'_>, status: StatusCode) -> Option<String> {
-    let may_depend_on_model = matches!(status.as_u16(), 400 | 403 | 404 | 413 | 422);
-    if !may_depend_on_model
-        || !call.has_model_of(route)
-        || published(call.model.as_deref()?).1 == published(route.model()).1
-    {
-        return None;
-    }
-
-    Some(format!(
-        "route {} replaced the program's model with {}",
-        route.name(),
-        route.model()
-    ))
 }

@@ -80,7 +80,7 @@ pub(super) fn choose(
             "the program has chosen the region {region}, but provider {provider} has the region \
              {own}, so its calls of models go to {own}"
         );
-        state.hints.warn_once(&text, &text);
+        state.hints.warn_once(&text);
     }
     Ok(place)
 }

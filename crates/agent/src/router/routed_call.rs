@@ -23,8 +23,9 @@ use crate::upstream::plain_http::AllowedNetworks;
 use crate::upstream::request_body::RequestBody;
 use crate::upstream::{UpstreamLimits, body, strip};
 use crate::vendor;
+use crate::vendor::azure::AzureTarget;
 use crate::vendor::incoming::Incoming;
-use crate::vendor::target::{ChosenPlace, Place, base_urls};
+use crate::vendor::target::{ChosenPlace, base_urls};
 
 /// Anthropic rejects calls without a version; SDKs always send one.
 const ANTHROPIC_VERSION: (HeaderName, HeaderValue) = (
@@ -189,11 +190,13 @@ impl<'a> RoutedCall<'a> {
         let (first, fallback) = base_urls(route, self.call, &self.place);
         let base_url = &fallback.filter(|_| attempt.is_fallback).unwrap_or(first);
         let model = self.model_on(route);
-        let place = Place::select(route, base_url, model, self.call, incoming(self.head));
+        let addressed = incoming(self.head).azure_call();
+        let azure = AzureTarget::select(route, base_url, model, self.call, addressed.as_ref());
+        let base_url = azure.as_ref().map_or(&**base_url, |azure| &azure.base_url);
         let target = RouteTarget {
-            base_url: place.base_url(),
-            form: ApiForm::at(place.base_url()),
-            is_exact: place.is_exact() || route.base_url_is_exact(),
+            base_url,
+            form: ApiForm::at(base_url),
+            is_exact: azure.is_some() || route.base_url_is_exact(),
             model,
             model_in_path: route.model_in_path(),
             path_override: route.request_path_override(),
@@ -244,8 +247,10 @@ impl<'a> RoutedCall<'a> {
             repair.apply_to_headers(&mut headers);
         }
 
-        let query = gateway::with_fixed_query(route, self.query(route, own_model));
-        let query = place.query(query);
+        let mut query = gateway::with_fixed_query(route, self.query(route, own_model));
+        if let Some(azure) = &azure {
+            query = azure.query(query);
+        }
         let uri = target
             .uri(self.call, streamed, query.as_deref())
             .map_err(|error| unusable(route, route.problem().unwrap_or(&error.to_string())))?;

@@ -16,7 +16,7 @@ use crate::telemetry::names;
 use crate::upstream::body::{Body, Recording};
 use crate::upstream::exchange::{Attempt, Exchange, SentToken};
 use crate::upstream::{Protocol, UpstreamFailure};
-use crate::vendor::authorization;
+use crate::vendor::bedrock;
 
 /// Returns the program's response, or `None` if the caller has to send another attempt with the
 /// current token.
@@ -28,7 +28,7 @@ pub(super) async fn send_to_route(
     streamed: Option<&Recording>,
 ) -> Result<Option<Response<Body>>, ErrorResponse> {
     let token = route.token();
-    let sent = authorization::derived_key_in(request.headers())
+    let sent = bedrock::key_in(request.headers())
         .map(Into::into)
         .or_else(|| token.value().map(Secret::first_line));
     let secret = sent.map(|value| (token.key().to_owned(), value));
@@ -59,10 +59,6 @@ pub(super) async fn send_to_route(
     let began = std::time::Instant::now();
     let mut response = exchange.send(attempt, failed).await?;
     if let Some(response) = &mut response {
-        if matches!(response.status().as_u16(), 401 | 403) {
-            gateway::warn_of_removed_headers(route, exchange.request_headers());
-        }
-
         // A cookie may be a session for the provider's account, so the program does not get it.
         response.headers_mut().remove(SET_COOKIE);
         tracing::debug!(

@@ -22,7 +22,7 @@ use http_body_util::BodyExt as _;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use crate::error_response::{ErrorResponse, REASON};
-use crate::telemetry::findings::{ApiFailure, Finding, FindingKind, Reach};
+use crate::telemetry::findings::{Finding, FindingKind, Reach};
 use crate::telemetry::recorder::{Outcome, Recorder};
 use crate::telemetry::usage::{ScannedUsage, UsageScanner};
 use crate::upstream::body::{Body, BoxError};
@@ -61,8 +61,8 @@ struct Running {
     decisions: Option<Vec<String>>,
     /// Whether the failure of the call is among the findings.
     has_finding: bool,
-    /// What may have caused the API's error.
-    suspected_cause: Option<String>,
+    /// Says that the agent has removed the program's own credential, if it has.
+    removal: Option<String>,
 }
 
 impl CallRecord {
@@ -85,7 +85,7 @@ impl CallRecord {
             scanner: None,
             decisions: tracing::enabled!(target: DECISIONS, tracing::Level::DEBUG).then(Vec::new),
             has_finding: false,
-            suspected_cause: None,
+            removal: None,
         }))
     }
 
@@ -112,17 +112,17 @@ impl CallRecord {
         running.has_finding = true;
     }
 
-    /// Names a possible cause of the API's error, in the call's line and in its finding. The rule
-    /// of [`decide`](Self::decide) applies to `text`.
-    pub(crate) fn suspect(&mut self, text: String) {
+    /// Notes that the agent has removed the program's own credential, for the call's line and for its
+    /// finding. The rule of [`decide`](Self::decide) applies to `text`.
+    pub(crate) fn set_removal(&mut self, text: String) {
         self.decide(|| text.clone());
         if let Some(running) = &mut self.0 {
-            running.suspected_cause.get_or_insert(text);
+            running.removal = Some(text);
         }
     }
 
-    pub(crate) fn suspected_cause(&self) -> Option<&str> {
-        self.0.as_ref()?.suspected_cause.as_deref()
+    pub(crate) fn removal(&self) -> Option<&str> {
+        self.0.as_ref()?.removal.as_deref()
     }
 
     /// Notes an error of the agent's own. Call it after the host is set.
@@ -229,21 +229,12 @@ impl CallRecord {
                 call.provider,
                 call.status
             );
-            if let Some(cause) = &running.suspected_cause {
-                text = format!("{text}; {cause}");
+            if let Some(removal) = &running.removal {
+                text = format!("{text}; {removal}");
             }
 
-            let finding = Finding {
-                api_failure: Some(ApiFailure {
-                    provider: call.provider.clone(),
-                    host: call.host.clone(),
-                    is_forbidden: response.status() == StatusCode::FORBIDDEN,
-                    is_token_refused: false,
-                }),
-                ..text.into()
-            };
             let findings = &running.recorder.findings;
-            findings.add(FindingKind::Api, &call.host, finding);
+            findings.add(FindingKind::Api, &call.host, text.into());
         }
         if running.uses_tokens && response.status().is_success() {
             running.scanner = Some(UsageScanner::new(response.headers()));
@@ -301,10 +292,7 @@ impl Running {
 
 /// Shortens a text to `TEXT_MAX`, at a character boundary.
 fn cut(text: &str) -> String {
-    let end = (0..=text.len().min(TEXT_MAX))
-        .rev()
-        .find(|at| text.is_char_boundary(*at));
-    text[..end.unwrap_or(0)].to_owned()
+    text[..text.floor_char_boundary(TEXT_MAX)].to_owned()
 }
 
 impl Drop for Running {

@@ -16,6 +16,8 @@ use opentelemetry_sdk::propagation::TraceContextPropagator;
 use opentelemetry_sdk::trace::{IdGenerator as _, RandomIdGenerator, SpanData};
 use tokio::sync::mpsc;
 
+use crate::upstream::port_of;
+
 /// The headers that connect the spans of several programs
 /// ([Trace Context §3](https://www.w3.org/TR/trace-context/#trace-context-http-headers-format)).
 const HEADERS: [HeaderName; 2] = [
@@ -104,13 +106,8 @@ impl CallSpan {
     /// Records the upstream, and the provider and the token that it gets.
     pub(crate) fn sent(&mut self, to: &Uri, token: Option<(&str, Token<'_>)>) {
         let Some(span) = &mut self.0 else { return };
-        let port = if to.scheme_str() == Some("http") {
-            80
-        } else {
-            443
-        };
         let host = to.host().unwrap_or_default().to_owned();
-        span.server = Some((host, to.port_u16().unwrap_or(port)));
+        span.server = Some((host, port_of(to)));
         span.token = token.map(|(provider, token)| {
             let generation = token.generation().map_or(0, |g| g.0);
             (provider.to_owned(), token.key().to_owned(), generation)

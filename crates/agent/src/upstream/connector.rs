@@ -157,17 +157,6 @@ impl NextHop {
     }
 }
 
-/// What to add to the error for an unreachable host, if this process has a proxy in its environment
-/// that the agent ignores.
-pub(crate) fn unused_proxy_hint(proxies: &Proxies) -> &'static str {
-    let is_set = |name| std::env::var_os(name).is_some_and(|value| !value.is_empty());
-    if proxies.all().is_empty() && (is_set("HTTPS_PROXY") || is_set("https_proxy")) {
-        "; HTTPS_PROXY is set, but the agent uses it only with `--proxies environment`"
-    } else {
-        ""
-    }
-}
-
 /// The value of `Proxy-Authorization`.
 pub(crate) fn login(proxy: &Proxy) -> Option<HeaderValue> {
     let basic = format!(

@@ -110,17 +110,6 @@ impl<'a> SentToken<'a> {
         }
     }
 
-    /// Whether the program's header that names the owner of a key is sent along with the token.
-    fn forwards(self, owner_header: &str) -> bool {
-        match self {
-            Self::Route(route) => route
-                .passthrough_headers()
-                .iter()
-                .any(|name| name.eq_ignore_ascii_case(owner_header)),
-            Self::Placeholder(..) => true,
-        }
-    }
-
     fn rejected(self) -> RejectedToken {
         match self {
             Self::Route(route) => RejectedToken::from_route(route),
@@ -147,11 +136,6 @@ impl<'a> Exchange<'a> {
             was_refused: false,
             transport_retries: 0,
         }
-    }
-
-    /// The headers as the program sent them.
-    pub(crate) fn request_headers(&self) -> &HeaderMap {
-        &self.head.headers
     }
 
     pub(crate) fn record(&mut self) -> &mut CallRecord {
@@ -200,24 +184,17 @@ impl<'a> Exchange<'a> {
         let mut request = self.framed(attempt.request, attempt.protocol, upgrade.as_ref());
         // A token with access rules must not reach the program even in a large compressed response,
         // because it could then make any request without the agent.
-        let treatment = if tokens
-            .iter()
-            .filter_map(|t| t.access())
-            .any(access::is_enforced)
-        {
-            EchoedTokens::Block
-        } else {
-            state.echoed_tokens
-        };
+        let mut policies = tokens.iter().filter_map(|t| t.access());
+        let has_rules = policies.any(access::is_enforced);
 
         // A route's secret headers, such as the key of a model gateway, do not expire. They are
         // overwritten wherever a response quotes them.
         let has_secret_headers =
             matches!(tokens, [SentToken::Route(route)] if !route.credential_headers().is_empty());
-        let treatment = if has_secret_headers {
+        let treatment = if has_rules || has_secret_headers {
             EchoedTokens::Block
         } else {
-            treatment
+            state.echoed_tokens
         };
         let mut echoes = EchoDetector::new(
             &state.metrics.echoed,
@@ -255,7 +232,7 @@ impl<'a> Exchange<'a> {
                 self.record.set_delivery(Delivery::Unanswered);
                 match attempt.connection {
                     Some(connection) => Box::pin(upstream::call_over(connection, request)).await,
-                    None => state.upstream().call(request, None).await,
+                    None => state.upstream().call(request).await,
                 }
             });
             tokio::select! {
@@ -275,11 +252,7 @@ impl<'a> Exchange<'a> {
                     return Ok(None);
                 }
 
-                let mut error = failed(&failure);
-                if let UpstreamFailure::Unreachable(_) = failure {
-                    error.message += state.destinations.proxy_hint();
-                }
-                return Err(error);
+                return Err(failed(&failure));
             }
             Err(why) => {
                 let text = format!("{} did not answer in time: {why}", echoes.host());
@@ -292,14 +265,7 @@ impl<'a> Exchange<'a> {
         if tokens.is_empty() && matches!(answer.status().as_u16(), 401 | 403) {
             explain::missing_token(state, self.record, &self.head.headers, answer.body().uri());
         }
-        if tokens.is_empty() && answer.status() == StatusCode::UNAUTHORIZED {
-            explain::own_git_login(self.record, &self.head.headers, echoes.host());
-        }
 
-        let stale_owner = tokens.first().and_then(|token| {
-            let is_forwarded = |name: &str| token.forwards(name);
-            explain::stale_owner(&self.head.headers, is_forwarded, answer.status())
-        });
         let refusals = self.refusals(&mut answer, tokens, &echoes).await;
         if !refusals.is_empty() {
             Box::pin(hide_tokens(&mut answer, &mut echoes)).await;
@@ -310,11 +276,8 @@ impl<'a> Exchange<'a> {
                 return Ok(None);
             }
             for (token, refusal) in &refusals {
-                explain::refused_token(state, self.record, token, *refusal, stale_owner.as_deref());
+                explain::refused_token(state, self.record, token, *refusal);
             }
-        }
-        if let Some(hint) = stale_owner {
-            self.record.suspect(hint);
         }
         if hides_lfs_logins && answer.status().is_success() {
             Box::pin(lfs::hide_logins(&mut answer, echoes.host())).await?;
@@ -332,7 +295,7 @@ impl<'a> Exchange<'a> {
     /// certainly had no effect is sent again.
     fn retries_after(&mut self, failure: &UpstreamFailure, tokens: &[SentToken<'_>]) -> bool {
         let retries_max = match failure {
-            UpstreamFailure::Broken(_) | UpstreamFailure::ResponseTimeout => return false,
+            UpstreamFailure::Broken(_) => return false,
             UpstreamFailure::Unprocessed(_) => UNPROCESSED_RETRIES_MAX,
             UpstreamFailure::Unreachable(_) if matches!(tokens, [SentToken::Route(_)]) => 1,
             UpstreamFailure::Unreachable(_) => 0,

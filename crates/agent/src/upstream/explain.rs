@@ -1,27 +1,16 @@
 //! Notes in the record of a call why a rule or an API has refused it, and what the user can do.
 
-use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use evermint_client::Snapshot;
 use evermint_core::suggest;
 use http::header::{AUTHORIZATION, USER_AGENT};
-use http::{HeaderMap, StatusCode, Uri};
-use percent_encoding::percent_decode;
+use http::{HeaderMap, HeaderValue, Uri};
 
 use crate::access::{AccessRequest, Violation};
 use crate::state::AgentState;
 use crate::telemetry::call_record::{CallRecord, describe};
-use crate::telemetry::findings::{ApiFailure, Finding, FindingKind};
+use crate::telemetry::findings::{Finding, FindingKind};
+use crate::upstream::port_of;
 use crate::upstream::refusal::Refusal;
 use crate::upstream::rejected_token::RejectedToken;
-
-/// Headers that name the owner of a key: the header, the variable from which SDKs fill it, and the
-/// statuses with which its API refuses a key of another owner.
-const OWNER_HEADERS: [(&str, &str, &[u16]); 3] = [
-    ("OpenAI-Organization", "OPENAI_ORG_ID", &[401, 403]),
-    ("OpenAI-Project", "OPENAI_PROJECT_ID", &[401, 403]),
-    ("X-Goog-User-Project", "GOOGLE_CLOUD_QUOTA_PROJECT", &[403]),
-];
 
 /// A request violates a rule of `provider`.
 pub(crate) fn violation(
@@ -49,44 +38,16 @@ pub(crate) fn violation(
         Finding {
             text: format!("{refused}; to allow it, {}", state.target.complete(&remedy)),
             attached_provider: violation.is_of_attachment().then(|| provider.to_owned()),
-            api_failure: None,
         }
     });
 }
 
-/// Names the program's `headers` that may have made an API respond with `status`. They often come
-/// from variables that are left over from the user's own key.
-pub(super) fn stale_owner(
-    headers: &HeaderMap,
-    is_forwarded: impl Fn(&str) -> bool,
-    status: StatusCode,
-) -> Option<String> {
-    let (names, variables): (Vec<_>, Vec<_>) = OWNER_HEADERS
-        .iter()
-        .filter(|(name, _, statuses)| {
-            statuses.contains(&status.as_u16()) && headers.contains_key(*name) && is_forwarded(name)
-        })
-        .map(|(name, variable, _)| (*name, *variable))
-        .unzip();
-    if names.is_empty() {
-        return None;
-    }
-
-    Some(format!(
-        "the program also sent {}, which has to match the provider's account, so check or unset {}",
-        names.join(" and "),
-        variables.join(" and ")
-    ))
-}
-
-/// An API has refused a token, and the program gets that response. `stale_owner` is the result of
-/// [`stale_owner`].
+/// An API has refused a token, and the program gets that response.
 pub(super) fn refused_token(
     state: &AgentState,
     record: &mut CallRecord,
     token: &RejectedToken,
     refusal: Refusal,
-    stale_owner: Option<&str>,
 ) {
     let (provider, key) = (&token.provider, &token.key);
     let explain = state.target.aim(suggest!("explain {}", provider));
@@ -106,24 +67,10 @@ pub(super) fn refused_token(
         ),
     };
 
-    let remedy = match stale_owner {
-        Some(hint) => format!("{hint}; otherwise, {remedy}"),
-        None => remedy,
-    };
-
     record.decide(|| format!("the API refused {key}"));
     record.find(FindingKind::Credential, |call| {
         let host = &call.host;
-        Finding {
-            text: format!("{host} refused the {what} {key} of provider {provider}; {remedy}"),
-            attached_provider: None,
-            api_failure: Some(ApiFailure {
-                provider: provider.clone(),
-                host: host.clone(),
-                is_forbidden: refusal == Refusal::Permission,
-                is_token_refused: refusal != Refusal::Permission,
-            }),
-        }
+        format!("{host} refused the {what} {key} of provider {provider}; {remedy}").into()
     });
 }
 
@@ -144,51 +91,6 @@ fn rate_limit_remedy(state: &AgentState, token: &RejectedToken) -> Option<String
     ))
 }
 
-/// An API has responded with 401 to a request without a placeholder. If git sent it with a login of
-/// its own, this lists the sources that git prefers to the agent's credential helper. The request does
-/// not show which one it was. A CI checkout stores the token of its job in `extraheader`.
-pub(super) fn own_git_login(record: &mut CallRecord, headers: &HeaderMap, host: &str) {
-    let is_sent = headers.contains_key(AUTHORIZATION) && record.suspected_cause().is_none();
-    if !is_from(headers, "git/") || !is_sent {
-        return;
-    }
-
-    let text = format!(
-        "{host} refused a login that git sent instead of the sandbox's token; look for it in ~/.netrc, \
-         in the remote's URL, and in the settings that \
-         `git config --name-only --get-regexp 'extraheader|helper'` shows, and remove it"
-    );
-    tracing::warn!("{text}");
-    record.find(FindingKind::Credential, |_| text.into());
-}
-
-fn is_from(headers: &HeaderMap, product: &str) -> bool {
-    headers
-        .get(USER_AGENT)
-        .is_some_and(|name| name.as_bytes().starts_with(product.as_bytes()))
-}
-
-/// The presigned URL in a token of `aws eks get-token`, which the cluster calls in order to identify
-/// its client. The agent cannot sign it again.
-fn eks_token(headers: &HeaderMap) -> Option<String> {
-    let authorization = headers.get(AUTHORIZATION)?.to_str().ok()?;
-    let encoded = authorization.strip_prefix("Bearer k8s-aws-v1.")?;
-    let url = URL_SAFE_NO_PAD.decode(encoded.trim_end_matches('=')).ok()?;
-    Some(percent_decode(&url).decode_utf8_lossy().into_owned())
-}
-
-fn is_signed_with_placeholder(url: &str, snapshot: &Snapshot) -> bool {
-    let environments = [
-        snapshot.child_environment(),
-        snapshot.shaped_environment(),
-        snapshot.lasting_environment(),
-    ];
-    let mut key_ids = environments
-        .iter()
-        .filter_map(|variables| variables.get("AWS_ACCESS_KEY_ID"));
-    url.contains(evermint_client::placeholder::PREFIX) || key_ids.any(|id| url.contains(id))
-}
-
 /// An API has refused a request to `uri` that had none of the sandbox's tokens.
 pub(super) fn missing_token(
     state: &AgentState,
@@ -198,23 +100,10 @@ pub(super) fn missing_token(
 ) {
     let snapshot = state.client.snapshot();
     let host = uri.host().unwrap_or_default();
-    let default_port = if uri.scheme_str() == Some("http") {
-        80
-    } else {
-        443
-    };
-    let port = uri.port_u16().unwrap_or(default_port);
-
     let mut credentials = snapshot.credentials();
-    let bound = credentials.find(|c| c.endpoint(host, port).is_some());
-    let remedy = match (eks_token(headers), bound) {
-        _ if let Some(removal) = record.suspected_cause() => format!("the agent {removal}"),
-        (Some(url), _) if is_signed_with_placeholder(&url, &snapshot) => {
-            "its token for EKS was signed with placeholders; add --metadata aws, which gives the \
-             program live credentials"
-                .to_owned()
-        }
-        (Some(_), _) => "it had a token for EKS that the program has signed itself".to_owned(),
+    let bound = credentials.find(|c| c.endpoint(host, port_of(uri)).is_some());
+    let remedy = match (record.removal(), bound) {
+        (Some(removal), _) => format!("the agent {removal}"),
         (None, Some(bound)) => format!(
             "to use provider {}, the program has to send the value of {}",
             bound.provider(),
@@ -222,7 +111,10 @@ pub(super) fn missing_token(
         ),
         (None, None) => "no attached provider is for that host".to_owned(),
     };
-    let is_git = is_from(headers, "git/") || is_from(headers, "git-lfs/");
+
+    let client = headers.get(USER_AGENT).map(HeaderValue::as_bytes);
+    let is_git =
+        client.is_some_and(|name| name.starts_with(b"git/") || name.starts_with(b"git-lfs/"));
     let kind = if is_git && !headers.contains_key(AUTHORIZATION) {
         FindingKind::GitChallenge
     } else {

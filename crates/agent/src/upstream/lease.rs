@@ -32,8 +32,8 @@ pub(crate) type Cut = Pin<Box<dyn Future<Output = BoxError> + Send>>;
 #[derive(Clone)]
 pub(crate) struct Lease {
     client: Client,
-    /// The name and the id of each provider. The id survives a rename, but replicas of earlier
-    /// releases send none.
+    /// The name and the id of each provider. The id survives a rename, but a provider without
+    /// credentials has none here.
     providers: Vec<(String, Option<String>)>,
 }
 
@@ -79,13 +79,8 @@ impl Lease {
     pub(crate) fn new<'a>(client: &Client, providers: impl IntoIterator<Item = &'a str>) -> Self {
         let snapshot = client.snapshot();
         let id = |name: &str| {
-            Some(
-                snapshot
-                    .credentials()
-                    .find(|c| c.provider() == name)?
-                    .provider_id()?
-                    .to_owned(),
-            )
+            let credential = snapshot.credentials().find(|c| c.provider() == name)?;
+            credential.provider_id().map(str::to_owned)
         };
         Self {
             client: client.clone(),

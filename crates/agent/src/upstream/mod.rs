@@ -39,7 +39,6 @@ use hyper_util::client::legacy::{self, Client};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use rustls::ClientConfig;
 use tokio::net::TcpStream;
-use tokio::time::{Instant, timeout_at};
 
 use crate::upstream::body::Body;
 use crate::upstream::connector::TlsConnector;
@@ -122,9 +121,6 @@ pub(crate) enum UpstreamFailure {
     /// The upstream may have processed the request.
     #[error("the connection broke: {0}")]
     Broken(String),
-    /// The deadline passed.
-    #[error("no response in time")]
-    ResponseTimeout,
 }
 
 /// Opens connections for each [`Protocol`].
@@ -188,10 +184,7 @@ impl UpstreamClient {
     pub(crate) async fn call(
         &self,
         mut request: Request<Body>,
-        deadline: impl Into<Option<Instant>>,
     ) -> Result<Response<Incoming>, UpstreamFailure> {
-        let deadline = deadline.into();
-
         // An unencrypted call may only go to an address in the allowed networks.
         if let Some(networks) = request
             .extensions_mut()
@@ -209,13 +202,8 @@ impl UpstreamClient {
             Protocol::Http1 => &self.http1,
             Protocol::Http2 => &self.http2,
         };
-        let calling = pool.request(request);
-        let answer = match deadline {
-            Some(deadline) => timeout_at(deadline, calling).await,
-            None => Ok(calling.await),
-        };
-        match answer {
-            Ok(Ok(mut response)) => {
+        match pool.request(request).await {
+            Ok(mut response) => {
                 socket::RunningResponse::note_upgrade(&response);
 
                 // `ResponseBody` gives the client back.
@@ -224,7 +212,7 @@ impl UpstreamClient {
                 }
                 Ok(response)
             }
-            Ok(Err(error)) if error.is_connect() => {
+            Err(error) if error.is_connect() => {
                 let mut cause = root_cause(&error);
                 if cause.contains("UnknownIssuer") {
                     cause += "; if the server or your network's proxy has a private CA, give the \
@@ -240,15 +228,20 @@ impl UpstreamClient {
                 }
                 Err(UpstreamFailure::Unreachable(cause))
             }
-            Ok(Err(error)) if is_unprocessed(&error) => {
+            Err(error) if is_unprocessed(&error) => {
                 // A server that is reloading closes its other connections too.
                 self.negotiated.close_idle();
                 Err(UpstreamFailure::Unprocessed(root_cause(&error)))
             }
-            Ok(Err(error)) => Err(UpstreamFailure::Broken(root_cause(&error))),
-            Err(_) => Err(UpstreamFailure::ResponseTimeout),
+            Err(error) => Err(UpstreamFailure::Broken(root_cause(&error))),
         }
     }
+}
+
+/// The port of an absolute URL, or else that of its scheme.
+pub(crate) fn port_of(uri: &Uri) -> u16 {
+    let is_plain = uri.scheme_str() == Some("http");
+    uri.port_u16().unwrap_or(if is_plain { 80 } else { 443 })
 }
 
 /// Whether a failed request certainly had no effect

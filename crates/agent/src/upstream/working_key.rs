@@ -81,11 +81,11 @@ async fn needs_credential(state: &AgentState, url: &Uri) -> bool {
         return false;
     };
 
-    let answer = state
-        .upstream()
-        .call(request, Instant::now() + PROBE_TIMEOUT);
-    answer.await.is_ok_and(|answer| {
-        // APIs use 400, 401, 403, 404 and 422 for a missing key.
-        answer.status().is_client_error() && answer.status() != http::StatusCode::TOO_MANY_REQUESTS
-    })
+    let answer = tokio::time::timeout(PROBE_TIMEOUT, state.upstream().call(request));
+    let Ok(Ok(answer)) = answer.await else {
+        return false;
+    };
+
+    // APIs use 400, 401, 403, 404 and 422 for a missing key.
+    answer.status().is_client_error() && answer.status() != http::StatusCode::TOO_MANY_REQUESTS
 }

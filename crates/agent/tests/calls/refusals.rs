@@ -500,23 +500,3 @@ async fn the_closing_line_says_when_the_rate_limit_for_new_tokens_ends() {
     assert!(line.contains("provider rotate test"), "{line}");
     assert!(!line.contains("explain"), "{line}");
 }
-
-#[tokio::test]
-async fn the_closing_line_lists_the_sources_of_gits_own_login() {
-    let world = World::start(Config::default(), |_| async {
-        response(401, &[], full(""))
-    })
-    .await;
-    let request = Request::get("/acme/api.git/info/refs")
-        .header("user-agent", "git/2.39.5")
-        .header("authorization", "Basic bWU6b3du");
-    world
-        .send(Link::Http1, request.body(full("")).unwrap())
-        .await;
-
-    let line = &world.running.agent.findings()[0].text;
-    for source in ["~/.netrc", "remote's URL", "extraheader", "helper"] {
-        assert!(line.contains(source), "{line}");
-    }
-    assert!(!line.contains("bWU6b3du"), "{line}");
-}

@@ -407,7 +407,6 @@ mod tests {
 
     fn answer(status: u16, body: &str) -> IssuerResponse {
         IssuerResponse {
-            host: "issuer.example".to_owned(),
             status: StatusCode::from_u16(status).unwrap(),
             headers: http::HeaderMap::new(),
             body: Some(Zeroizing::new(body.as_bytes().to_vec())),

@@ -88,7 +88,7 @@ const ROWS: &[Row] = &[
         spoil: |handle, seeded| handle.register(Client::new(&seeded.client_id).secret("another")),
         verdict: Verdict::Misconfigured,
         cause: "invalid_client (HTTP 401)",
-        remedy: "registered at 127.0.0.1, and not in another environment or region of the issuer; check client_id",
+        remedy: "check client_id",
     },
 ];
 

@@ -54,7 +54,6 @@ pub(crate) fn issuers(
         host_variables,
         commands: settings.exec_commands.clone(),
         commands_dir: settings.exec_commands_dir.clone(),
-        ignores_proxy_variable: proxies::is_ignored(&settings.issuers_proxies),
         proxies: proxies::read(
             &settings.issuers_proxies,
             settings.issuers_proxy_credentials_file.as_deref(),

@@ -122,18 +122,6 @@ impl ErrorClassifier<'_> {
             None => remedy(class, self.schema, &body.error).to_owned(),
         };
 
-        // An issuer's sandbox and its production each refuse the other's clients, in the same words
-        // as a wrong secret. Entra's numbers are more specific.
-        let kind = failure_kind(&body.error);
-        let is_about_client = kind == FailureKind::InvalidClient
-            || (status == 401 && class == FailureClass::UnknownRefusal);
-        if is_about_client && body.error.aadsts.is_empty() && !hint.is_empty() {
-            hint = format!(
-                "check that the client is registered at {}, and not in another environment or region of the issuer; {hint}",
-                answer.host
-            );
-        }
-
         // A refusal is not final if the next request will be authenticated differently.
         let is_final = matches!(
             class,
@@ -164,7 +152,7 @@ impl ErrorClassifier<'_> {
             _ => body.line(status),
         };
         Failure {
-            kind,
+            kind: failure_kind(&body.error),
             ..self.failure(class, &cause, &hint, answer.requested_delay())
         }
     }

@@ -15,7 +15,6 @@ use crate::strategy::refresher;
 
 fn answer(status: u16, headers: &[(&'static str, &str)], body: &str) -> IssuerResponse {
     IssuerResponse {
-        host: "issuer.example".to_owned(),
         status: StatusCode::from_u16(status).unwrap(),
         headers: headers
             .iter()

@@ -54,7 +54,6 @@ pub struct Transport {
     /// The client for direct connections.
     client: reqwest::Client,
     proxies: Proxies,
-    ignores_proxy_variable: bool,
     /// The clients for each proxy.
     proxied: Vec<(Proxy, reqwest::Client)>,
     resolver: CheckedResolver,
@@ -123,26 +122,12 @@ impl Transport {
             client: direct.map_err(failed)?,
             proxied: proxied.collect::<Result<_, _>>()?,
             proxies: config.proxies.clone(),
-            ignores_proxy_variable: config.ignores_proxy_variable,
             resolver,
             rules,
             limiters: IssuerLimiters::new(config),
             revocation_limiters: IssuerLimiters::new(config),
             explanation: None,
         })
-    }
-
-    /// If the replica ignores a proxy in its environment, adds a hint about that to an unsent
-    /// request that has no remedy yet.
-    fn mention_proxy(&self, mut no_answer: NoAnswer) -> NoAnswer {
-        if let NoAnswer::Unsent { remedy, .. } = &mut no_answer
-            && remedy.is_empty()
-            && self.ignores_proxy_variable
-        {
-            *remedy = "the replica ignores its variable HTTPS_PROXY; to use that proxy, start it with \
-                       --issuers-proxies environment";
-        }
-        no_answer
     }
 
     /// The description of the first request; `None` unless this transport only explains requests
@@ -280,7 +265,7 @@ impl Transport {
                         Delivery::Unsent => permit.failed_to_connect(),
                         Delivery::MaybeSent => permit.failed(),
                     }
-                    Err(self.mention_proxy(describe(&issuer, &error, delivery)))
+                    Err(describe(&issuer, &error, delivery))
                 }
             },
             None if delivery == Delivery::Unsent => Err(unsent(format!(

@@ -45,7 +45,7 @@ impl Transport {
             Some(Ok(answer)) => Ok((issuer, answer.status())),
             Some(Err(error)) => {
                 permit.failed();
-                Err(self.mention_proxy(describe(&issuer, &error, Delivery::Unsent)))
+                Err(describe(&issuer, &error, Delivery::Unsent))
             }
             None => {
                 permit.failed();

@@ -22,8 +22,6 @@ pub const ANSWER_MAX: usize = 1024 * 1024;
 
 /// A complete response.
 pub struct IssuerResponse {
-    /// The host that has responded, without its port.
-    pub host: String,
     /// May be an error status.
     pub status: StatusCode,
     /// Its header fields.
@@ -142,7 +140,6 @@ pub(super) async fn read(
 
     let headers = std::mem::take(response.headers_mut());
     Ok(IssuerResponse {
-        host: response.url().host_str().unwrap_or_default().to_owned(),
         status: response.status(),
         body: body.and_then(|body| decompress(body, &headers)),
         headers,

@@ -80,7 +80,7 @@ impl Transport {
             Err(NoAddress::Lookup(error)) => format!("cannot reach {name}: {error}"),
         };
         permit.failed_to_connect();
-        Err(self.mention_proxy(unsent(cause)))
+        Err(unsent(cause))
     }
 }
 

@@ -166,12 +166,6 @@ impl CommandFailure<'_> {
                 tool.program(),
                 tool.login_command(self.line, errors)
             ),
-            // The test run had the session of the user's shell, but the replica passes on its own.
-            None if is_saved_key(self.name) && errors.contains("D-Bus") => {
-                "the replica was started outside of your desktop session, so the command cannot \
-                 reach its keyring; run `evermint down` and `evermint up` in that session"
-                    .to_owned()
-            }
             None if is_saved_key(self.name) => format!(
                 "run {} yourself, and correct the error; if it works there, save it again with \
                  --from-command and its --command-env options; if a secret manager often has to be \
