@@ -22,21 +22,20 @@ pub(crate) fn mint_result(mint: &v1::MintEvent) -> String {
     }
 }
 
-/// A caller, with the name of the person if that is known.
-pub fn caller(who: &str, name: &str) -> String {
-    if name.is_empty() {
-        who.to_owned()
-    } else {
-        format!("{who} ({name})")
-    }
-}
+/// The caller, with the name of the person if that is known. The short form omits the address.
+pub fn caller(record: &v1::AuditRecord, form: Form) -> Cell {
+    let Some(by) = &record.by else {
+        return Cell::none();
+    };
 
-/// Where a route sends its key, or when a read that was recorded late took place.
-pub fn change_detail(destination: Option<&str>, read_at_ms: Option<u64>) -> Option<String> {
-    match destination {
-        Some(destination) => Some(format!("to {destination}")),
-        None => Some(format!("read at {}", absolute(read_at_ms?))),
+    let mut text = by.who.clone();
+    if !by.name.is_empty() {
+        text += &format!(" ({})", by.name);
     }
+    if form == Form::Full && !by.from.is_empty() {
+        text += &format!(" from {}", by.from);
+    }
+    text.into()
 }
 
 /// The period that the trail covers, in Unix milliseconds. `kept_since` has the times from which
@@ -68,15 +67,10 @@ pub fn row(record: &v1::AuditRecord, page: &Page) -> Row {
     } else {
         absolute(record.at_ms)
     };
-    let caller = match &record.by {
-        Some(by) if is_short || by.from.is_empty() => caller(&by.who, &by.name).into(),
-        Some(by) => format!("{} from {}", caller(&by.who, &by.name), by.from).into(),
-        None => Cell::none(),
-    };
     vec![
         ("POSITION", page.detail(record.position)),
         ("AT", at.into()),
-        ("CALLER", caller),
+        ("CALLER", caller(record, page.form())),
         ("EVENT", event.into()),
         ("OBJECT", object.into()),
         ("RESULT", result),
@@ -121,13 +115,21 @@ pub fn summary(record: &v1::AuditRecord) -> (String, String, Cell) {
             {
                 object = format!("{object} user={user}");
             }
-            let field = |name: &str| record.fields.get(name).map(String::as_str);
-            let read_at_ms = field("read_at_ms").and_then(|ms| ms.parse().ok());
-            let detail = change_detail(field("destination"), read_at_ms);
+
+            // Where a route sends its key, or when a read that was recorded late took place.
+            let destination = record
+                .fields
+                .get("destination")
+                .map(|url| format!("to {url}"));
+            let read_at = record
+                .fields
+                .get("read_at_ms")
+                .and_then(|ms| ms.parse().ok());
+            let read_at = read_at.map(|ms| format!("read at {}", absolute(ms)));
             (
                 change.command.clone(),
                 object,
-                detail.map_or_else(Cell::none, Cell::from),
+                destination.or(read_at).into(),
             )
         }
         Some(Event::Refused(refused)) => {

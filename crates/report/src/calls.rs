@@ -4,6 +4,7 @@
 use evermint_proto::v1;
 
 use crate::page::{Cell, Page, Row, Tone, absolute};
+use crate::words::text_cell;
 
 /// The row for one call.
 pub fn row(call: &v1::Call, page: &Page) -> Row {
@@ -14,9 +15,8 @@ pub fn row(call: &v1::Call, page: &Page) -> Row {
     };
     let has_token = !call.provider.is_empty();
     let why = match call.rule.as_str() {
-        "" if call.reason.is_empty() => None,
-        "" => Some(call.reason.clone()),
-        rule => Some(violation(rule)),
+        "" => text_cell(&call.reason),
+        rule => violation(rule).into(),
     };
     let status = (call.status > 0).then(|| Cell::new(call.status.to_string(), tone));
 
@@ -34,37 +34,19 @@ pub fn row(call: &v1::Call, page: &Page) -> Row {
 
     vec![
         ("TIME", page.when(call.time_ms).into()),
-        (
-            "PROVIDER",
-            has_token.then_some(call.provider.as_str()).into(),
-        ),
+        ("PROVIDER", text_cell(&call.provider)),
         (
             "GENERATION",
             page.detail(has_token.then_some(call.generation)),
         ),
         ("METHOD", call.method.as_str().into()),
         ("HOST", call.host.as_str().into()),
-        (
-            "PATH",
-            Some(call.path.as_str())
-                .filter(|path| !path.is_empty())
-                .into(),
-        ),
+        ("PATH", text_cell(&call.path)),
         ("STATUS", status.into()),
         ("TOKENS", tokens.into()),
-        ("RULE", why.into()),
-        (
-            "MODEL",
-            Some(call.model.as_str())
-                .filter(|model| !model.is_empty())
-                .into(),
-        ),
-        (
-            "TOOL",
-            Some(call.tool.as_str())
-                .filter(|tool| !tool.is_empty())
-                .into(),
-        ),
+        ("RULE", why),
+        ("MODEL", text_cell(&call.model)),
+        ("TOOL", text_cell(&call.tool)),
     ]
 }
 
@@ -76,12 +58,7 @@ pub fn totals_row(totals: &v1::CallTotals, page: &Page) -> Row {
         calls => calls.into(),
     };
     vec![
-        (
-            "PROVIDER",
-            Some(totals.provider.as_str())
-                .filter(|name| !name.is_empty())
-                .into(),
-        ),
+        ("PROVIDER", text_cell(&totals.provider)),
         ("CALLS", totals.calls.into()),
         ("REFUSED", totals.refused.into()),
         ("FAILED", totals.failed.into()),

@@ -1,17 +1,57 @@
-//! Turns the status of a cluster into warnings for operators.
+//! Describes a cluster and its replicas.
 
 use evermint_core::suggest;
 use evermint_core::suggestion::Target;
 use evermint_proto::v1;
 
-use crate::page::{Cell, Tone, span};
+use crate::page::{Cell, Page, Row, Tone, span};
+use crate::words::text_cell;
 
 /// A larger difference between a replica's wall clock and the cluster clock is reported, in
 /// milliseconds.
-const CLOCK_DIFFERENCE_MS: u64 = 1_000;
+pub(crate) const CLOCK_DIFFERENCE_MS: u64 = 1_000;
 
 /// How long a new replica may take to send its first heartbeat, in milliseconds.
 const JOINING_MS: u64 = 10_000;
+
+/// The row in a list of replicas.
+pub fn replica_row(
+    status: &v1::GetClusterStatusResponse,
+    replica: &v1::Replica,
+    page: &Page,
+) -> Row {
+    let role = if status.leader == Some(replica.id) {
+        Cell::new("leader", Tone::Good)
+    } else if replica.voter {
+        "voter".into()
+    } else {
+        "standby".into()
+    };
+    let heartbeat = replica.last_heard_ms.map(|ms| format!("{} ago", span(ms)));
+    vec![
+        ("REPLICA", replica.id.into()),
+        ("ROLE", role),
+        ("SHARDS", page.detail(u64::from(replica.shards))),
+        ("LAG", replica.lag.into()),
+        ("HEARTBEAT", heartbeat.into()),
+        ("API", text_cell(&replica.api_address)),
+        ("PEER", text_cell(&replica.peer_address)),
+    ]
+}
+
+/// The number of voters that can fail without stopping writes.
+pub fn tolerance(status: &v1::GetClusterStatusResponse) -> Cell {
+    let voters = status.replicas.iter().filter(|r| r.voter).count();
+    match status.tolerated_failures {
+        Some(n) => format!("{n} of {voters} voters can fail").into(),
+        None => {
+            let text = format!(
+                "no quorum: less than a majority of the {voters} voters is available; writes wait"
+            );
+            Cell::new(text, Tone::Bad)
+        }
+    }
+}
 
 /// Problems of the cluster, and the reasons why replicas do not vote.
 pub fn warnings(status: &v1::GetClusterStatusResponse, target: &Target) -> Vec<Cell> {

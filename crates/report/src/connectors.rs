@@ -1,135 +1,151 @@
-//! Connections, and the problems of connectors and webhooks, for `doctor`, `explain` and the
-//! console.
+//! Describes connectors, and their users' connections.
 
-use evermint_core::change::ChangeState;
-use evermint_core::suggest;
 use evermint_core::suggestion::Target;
 use evermint_proto::v1;
 
-use crate::page::{Cell, Tone};
-use crate::words::{name, text_or, verdict_cell};
+use crate::findings::connectors::RETRIED;
+use crate::page::{Cell, Page, Row, Tone, absolute, span};
+use crate::words::{name, text_cell, text_or, verdict_cell};
 
-/// A problem in words.
-#[derive(Debug)]
-pub struct Finding {
-    /// What fails, and why.
-    pub text: String,
-    /// What to do.
-    pub remedy: String,
-    /// Whether an operator has to act.
-    pub is_serious: bool,
+/// The fields that say nothing about users' own keys.
+const OF_LOGINS: [&str; 15] = [
+    "scopes",
+    "login page",
+    "token url",
+    "revoke url",
+    "redirect uri",
+    "returns to",
+    "keep-alive",
+    "secrets",
+    "need a login",
+    "failing",
+    "account",
+    "not granted",
+    "last mint",
+    "next mint",
+    "grant expires",
+];
+
+/// The row in a list of connectors.
+pub fn row(c: &v1::Connector, _: &Page) -> Row {
+    vec![
+        ("NAME", c.name.as_str().into()),
+        ("WORKSPACE", c.workspace.as_str().into()),
+        ("TYPE", c.r#type.as_str().into()),
+        ("USERS", c.connections.into()),
+        ("ENDED", troubled(c.needs_reauthorization, Tone::Bad)),
+        ("FAILING", troubled(c.failing, Tone::Warn)),
+    ]
 }
 
-impl Finding {
-    /// The text with its remedy.
-    pub fn cell(&self) -> Cell {
-        let tone = if self.is_serious {
-            Tone::Bad
-        } else {
-            Tone::Warn
-        };
-        Cell::new(
-            format!(
-                "{}. To do: {}",
-                self.text.trim_end_matches('.'),
-                self.remedy
-            ),
-            tone,
-        )
+/// A number of users with a problem.
+fn troubled(users: u64, tone: Tone) -> Cell {
+    let tone = if users == 0 { Tone::Plain } else { tone };
+    Cell::new(users.to_string(), tone)
+}
+
+/// The details of a connector.
+pub fn fields(c: &v1::Connector) -> Row {
+    let mut fields = vec![
+        ("name", c.name.as_str().into()),
+        ("workspace", c.workspace.as_str().into()),
+        ("type", c.r#type.as_str().into()),
+        ("variable", c.credential_key.as_str().into()),
+        ("scopes", text_cell(&c.scopes.join(" "))),
+        ("login page", text_cell(&c.authorization_endpoint)),
+        ("token url", text_cell(&c.token_url)),
+        ("revoke url", text_cell(&c.revoke_url)),
+        ("redirect uri", text_cell(&c.redirect_uri)),
+        ("returns to", text_cell(&c.return_to.join(" "))),
+        ("connect url", text_cell(&c.connect_url)),
+        ("app name", text_cell(&c.app_name)),
+        ("keep-alive", span(c.keep_alive_ms).into()),
+        ("secrets", text_cell(&c.secret_material.join(", "))),
+    ];
+    let settings = c.public_material.iter().chain(&c.config);
+    let settings = settings.filter(|(key, _)| *key != "authorization_endpoint");
+    fields.extend(settings.map(setting));
+    for setting in &c.tenant_settings {
+        fields.push(("for each user", setting.name.as_str().into()));
     }
-}
+    fields.extend([
+        ("users", c.connections.into()),
+        ("need a login", troubled(c.needs_reauthorization, Tone::Bad)),
+        ("failing", troubled(c.failing, Tone::Warn)),
+        ("version", c.version.into()),
+        ("created", absolute(c.created_at_ms).into()),
+    ]);
 
-/// The remedy for a failure that has none of its own.
-const RETRIED: &str = "check the issuer; the cluster keeps trying";
-
-/// What to do about a connection; empty if it has no problem.
-pub fn remedy(connection: &v1::Connection, target: &Target) -> String {
-    match connection.verdict() {
-        v1::Verdict::Fresh | v1::Verdict::Pending => target.complete(&connection.remedy),
-        _ => target.complete(text_or(&connection.remedy, RETRIED)),
+    if c.change_pending {
+        fields.push(("change", Cell::new("pending", Tone::Warn)));
     }
+    if let Some(left) = c.connections_to_reschedule {
+        let progress = format!("{left} connections are left");
+        fields.push(("rescheduling", progress.into()));
+    }
+    if !c.rejected_change.is_empty() {
+        fields.push(("rejected change", Cell::new(&c.rejected_change, Tone::Bad)));
+    }
+    if c.user_keys {
+        fields.retain(|(name, _)| !OF_LOGINS.contains(name));
+        fields.push(("refused keys", troubled(c.refused_keys, Tone::Warn)));
+    }
+    fields
 }
 
-/// One finding for each cause, one for a pending change, and one for refused keys.
-pub fn of_connector(connector: &v1::Connector, target: &Target) -> Vec<Finding> {
-    let target = target.in_workspace(&connector.workspace);
-    let (name, all) = (
-        placed(&connector.workspace, &connector.name),
-        connector.connections,
-    );
-    let findings = connector.problems.iter().map(|problem| {
-        let v1::ConnectionProblem {
-            users,
-            example_user,
-            cause,
-            ..
-        } = problem;
-        let state = match problem.verdict() {
-            _ if problem.stopped_by_restore => "are stopped",
-            v1::Verdict::NeedsReauthorization => "have to log in again",
-            _ => "get no new token",
-        };
-        Finding {
-            text: format!(
-                "connector {name}: {users} of {all} users {state}, such as {example_user}: {cause}"
-            ),
-            remedy: target.complete(text_or(&problem.remedy, RETRIED)),
-            is_serious: problem.serious,
-        }
-    });
-    let pending = connector.change_pending.then(|| Finding {
-        text: format!("connector {name}: {}", ChangeState::Pending.description()),
-        remedy: ChangeState::Pending.remedy().to_owned(),
-        is_serious: false,
-    });
-    let refused = (connector.refused_keys > 0).then(|| Finding {
-        text: format!(
-            "connector {name}: an API refuses the keys of {} of {all} users",
-            connector.refused_keys
-        ),
-        remedy: format!(
-            "{} lists them, and {} shows the remedy",
-            target.aim(suggest!(
-                "connector connections {} --problems",
-                connector.name
-            )),
-            target.aim(suggest!("explain {} --user USER", connector.name))
-        ),
-        is_serious: false,
-    });
-    findings.chain(pending).chain(refused).collect()
+fn setting((key, value): (&String, &String)) -> (&'static str, Cell) {
+    ("config", format!("{key}={value}").into())
 }
 
-/// The problem of a webhook; `None` if its events are being delivered.
-pub fn of_webhook(webhook: &v1::Webhook, target: &Target) -> Option<Finding> {
-    let state = match webhook.waiting {
-        _ if webhook.disabled => "is disabled, so the app gets no events".to_owned(),
-        waiting @ 1.. if !webhook.problem.is_empty() => {
-            format!("does not get its events ({waiting} waiting)")
-        }
-        _ => return None,
+/// The row in a list of connections.
+pub fn connection_row(c: &v1::Connection, page: &Page) -> Row {
+    let cause = if c.cause.is_empty() && !c.missing_scopes.is_empty() {
+        format!("not granted: {}", c.missing_scopes.join(" ")).into()
+    } else {
+        text_cell(&c.cause)
     };
-    Some(Finding {
-        text: format!(
-            "webhook {} {state}: {}",
-            placed(&webhook.workspace, &webhook.name),
-            webhook.problem
-        ),
-        remedy: format!(
-            "repair the receiver; {} then retries immediately",
-            target
-                .aim(suggest!("webhook update {}", webhook.name).in_workspace(&webhook.workspace))
-        ),
-        is_serious: webhook.disabled,
-    })
+    vec![
+        ("USER", c.user.as_str().into()),
+        ("STATE", state(c)),
+        ("CONNECTED", page.when(c.connected_at_ms).into()),
+        ("LAST MINT", page.when_any(c.last_mint_at_ms)),
+        ("NEXT MINT", page.when_any(c.due_at_ms)),
+        ("CAUSE", cause),
+    ]
 }
 
-/// The name with its workspace, unless that is the default one.
-fn placed(workspace: &str, name: &str) -> String {
-    match workspace {
-        "default" => name.to_owned(),
-        _ => format!("{name} in workspace {workspace}"),
+/// The details of a connection.
+pub fn connection_fields(c: &v1::Connection, target: &Target, page: &Page) -> Row {
+    let remedy = match c.verdict() {
+        v1::Verdict::Fresh | v1::Verdict::Pending => &c.remedy,
+        _ => text_or(&c.remedy, RETRIED),
+    };
+    let account = match c.account_name.as_str() {
+        "" => text_cell(&c.account),
+        name => format!("{name} ({})", c.account).into(),
+    };
+
+    let mut fields = vec![
+        ("connector", c.connector.as_str().into()),
+        ("user", c.user.as_str().into()),
+        ("state", state(c)),
+        ("cause", text_cell(&c.cause)),
+        ("remedy", text_cell(&target.complete(remedy))),
+        ("account", account),
+        ("scopes", text_cell(&c.scopes.join(" "))),
+        ("not granted", text_cell(&c.missing_scopes.join(" "))),
+        ("connected", absolute(c.connected_at_ms).into()),
+        ("last mint", page.when_any(c.last_mint_at_ms)),
+        ("next mint", page.when_any(c.due_at_ms)),
+        ("grant expires", page.when_any(c.login_expires_at_ms)),
+        ("generation", c.generation.into()),
+        ("id", c.id.as_str().into()),
+    ];
+    if c.user_key {
+        fields.retain(|(name, _)| !OF_LOGINS.contains(name));
     }
+    fields.extend(c.config.iter().map(setting));
+    fields
 }
 
 /// The state of a connection in one word.
@@ -142,24 +158,5 @@ pub fn state(connection: &v1::Connection) -> Cell {
         _ if connection.user_key => "stored".into(),
         v1::Verdict::Fresh | v1::Verdict::Pending if connection.idle => "idle".into(),
         verdict => verdict_cell(&name(verdict)),
-    }
-}
-
-/// The name and the id of a connection's account at the issuer; empty if they are not known.
-pub fn account(connection: &v1::Connection) -> String {
-    match connection.account_name.as_str() {
-        "" => connection.account.clone(),
-        name => format!("{name} ({})", connection.account),
-    }
-}
-
-/// The cause of a connection's problem, or else the scopes that its user has not granted.
-pub fn remark(connection: &v1::Connection) -> String {
-    match (
-        connection.cause.as_str(),
-        connection.missing_scopes.as_slice(),
-    ) {
-        ("", missing @ [_, ..]) => format!("not granted: {}", missing.join(" ")),
-        (cause, _) => cause.to_owned(),
     }
 }

@@ -12,7 +12,7 @@ use serde::Serialize;
 
 use crate::audit::mint_result;
 use crate::changes;
-use crate::page::{Cell, Page, Tone, span};
+use crate::page::{Cell, Page, Row, Tone, span};
 use crate::words::name;
 
 /// The explanation of one credential.
@@ -107,18 +107,13 @@ impl Explanation {
         target: &Target,
     ) -> Self {
         let due = refresh.due_at_ms;
-        let mut owners = cluster
-            .replicas
-            .iter()
-            .filter(|r| refresh.owner.as_ref().is_some_and(|o| o.replica == r.id));
-        let is_impaired = owners.any(|r| {
+        let replica = |id| cluster.replicas.iter().find(|replica| replica.id == id);
+        let owning = refresh.owner.as_ref().and_then(|o| replica(o.replica));
+        let is_impaired = owning.is_some_and(|r| {
             !r.problem.is_empty() && matches!(r.health(), v1::Health::Silent | v1::Health::Lost)
         });
-
-        let minter = refresh.ticket.as_ref().map(|ticket| ticket.replica);
-        let mut replicas = cluster.replicas.iter();
-        let is_minter_lost =
-            replicas.any(|r| Some(r.id) == minter && r.health() == v1::Health::Lost);
+        let minter = refresh.ticket.as_ref().and_then(|t| replica(t.replica));
+        let is_minter_lost = minter.is_some_and(|r| r.health() == v1::Health::Lost);
 
         let is_key_command = refresh.strategy == Strategy::Exec.as_str()
             && refresh.public_material.contains_key(key_command::FORMAT);
@@ -141,14 +136,9 @@ impl Explanation {
 
         let owner = match &refresh.owner {
             Some(owner) => {
-                let replica = cluster.replicas.iter().find(|r| r.id == owner.replica);
-                let address = replica.map(|r| format!(" ({})", r.api_address));
+                let address = owning.map_or_default(|r| format!(" ({})", r.api_address));
                 let reason = ownership_reason(owner, refresh.failover.as_ref());
-                format!(
-                    "replica {}{}: {reason}",
-                    owner.replica,
-                    address.unwrap_or_default()
-                )
+                format!("replica {}{address}: {reason}", owner.replica)
             }
             None => "none yet: the leader will assign the shard to a reachable replica".to_owned(),
         };
@@ -195,15 +185,11 @@ impl Explanation {
             WaitsFor::Ticket => {
                 let url = url::Url::parse(&refresh.token_url).ok();
                 let issuer = url.as_ref().and_then(url::Url::host_str);
-                if let Some(reason) = &refresh.blocked_by {
-                    return format!("its turn at {}: {reason}", issuer.unwrap_or("the issuer"));
+                let issuer = issuer.unwrap_or("the issuer");
+                match &refresh.blocked_by {
+                    Some(reason) => format!("its turn at {issuer}: {reason}"),
+                    None => format!("its turn at {issuer}"),
                 }
-                format!(
-                    "its turn at {}. While an issuer is not responding, mints are tried one at a \
-                     time; {} shows their errors",
-                    issuer.unwrap_or("the issuer"),
-                    self.target.aim(suggest!("provider refresh status"))
-                )
             }
             WaitsFor::Request => "a rotation or a refusal, because its interval is off".to_owned(),
             WaitsFor::DueTime => "the time of its next mint".to_owned(),
@@ -293,7 +279,7 @@ impl Explanation {
     }
 
     /// The state without its cause. Times are relative to that of `page`.
-    pub fn fields(&self, page: &Page) -> Vec<(&'static str, String)> {
+    pub fn fields(&self, page: &Page) -> Row {
         let refresh = &self.refresh;
         let token = match refresh.issued_at_ms {
             Some(at) => format!(
@@ -304,13 +290,13 @@ impl Explanation {
             None => "none yet".to_owned(),
         };
         let mut fields = vec![
-            ("since", page.when(refresh.since_ms)),
-            ("token", token),
-            ("waits for", self.waits(page)),
-            ("owner", self.owner.clone()),
+            ("since", page.when(refresh.since_ms).into()),
+            ("token", token.into()),
+            ("waits for", self.waits(page).into()),
+            ("owner", self.owner.as_str().into()),
         ];
         if let Some(state) = changes::untested(refresh) {
-            fields.push(("change", state.description().to_owned()));
+            fields.push(("change", state.description().into()));
         }
         fields
     }

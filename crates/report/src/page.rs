@@ -129,7 +129,7 @@ fn remove_empty_columns(rows: &mut [Row]) {
 }
 
 /// The format of a page.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub struct Style {
     /// The width of the terminal in characters. `None`: tables are not cut.
     pub width: Option<usize>,
@@ -159,23 +159,9 @@ impl Style {
 pub enum Form {
     /// Everything, in the layout on which scripts rely.
     #[default]
-    Piped,
-    /// The same at a terminal, where a view may add a line.
     Full,
     /// Only the result and the next step, at a terminal.
     Short,
-}
-
-impl Form {
-    /// This form if standard output is a terminal, and otherwise [`Form::Piped`].
-    #[must_use]
-    pub fn at_terminal(self) -> Self {
-        if std::io::stdout().is_terminal() {
-            self
-        } else {
-            Self::Piped
-        }
-    }
 }
 
 /// A text that grows line by line.
@@ -192,7 +178,7 @@ impl Page {
     pub fn new(style: Style, now_ms: u64) -> Self {
         Self {
             style,
-            form: Form::Piped,
+            form: Form::Full,
             now_ms,
             text: String::new(),
         }
@@ -469,7 +455,6 @@ mod tests {
     #[test]
     fn only_the_short_form_has_the_summary_in_place_of_the_details() {
         for (form, expected) in [
-            (Form::Piped, "done\ndetail\n"),
             (Form::Full, "done\ndetail\n"),
             (Form::Short, "done\nsummary\n"),
         ] {

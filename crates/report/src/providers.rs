@@ -1,17 +1,74 @@
-//! Describes providers in a few words, for a person at a terminal.
+//! Describes providers and their credentials.
 
+use evermint_core::profile::DEFAULT_MARK;
 use evermint_core::suggest;
 use evermint_core::suggestion::Target;
 use evermint_proto::v1;
 
-use crate::page::{Cell, Page, Tone};
-use crate::words::{name, verdict_tone};
+use crate::page::{Cell, Page, Row, Tone, absolute};
+use crate::words::{name, pairs, verdict_cell, verdict_tone};
 
 /// Maximum number of providers that a warning names.
 const NAMED_MAX: usize = 3;
 
 /// The width that the hosts of a credential may fill, in characters.
 const HOSTS_COLUMNS: usize = 50;
+
+/// The details of a provider, without its credentials.
+pub fn fields(provider: &v1::Provider) -> Row {
+    let mut fields = vec![
+        ("name", Cell::from(provider.name.as_str())),
+        ("workspace", provider.workspace.as_str().into()),
+        ("type", provider.r#type.as_str().into()),
+        ("id", provider.id.as_str().into()),
+        ("version", provider.version.into()),
+        ("created", absolute(provider.created_at_ms).into()),
+    ];
+    for (key, value) in &provider.config {
+        let is_default = provider.config.get(&format!("{DEFAULT_MARK}{key}")) == Some(value);
+        let remark = if is_default { " (default)" } else { "" };
+        if !key.starts_with(DEFAULT_MARK) {
+            fields.push(("config", format!("{key}={value}{remark}").into()));
+        }
+    }
+    if !provider.labels.is_empty() {
+        fields.push(("labels", pairs(&provider.labels).into()));
+    }
+    fields
+}
+
+/// The row of one of a provider's credentials.
+pub fn credential_row(c: &v1::Credential, page: &Page) -> Row {
+    let names = std::iter::once(&c.key).chain(&c.outputs);
+    let names: Vec<&str> = names.map(String::as_str).collect();
+    let kind = if c.refreshed { "refreshed" } else { "static" };
+    let expires = if c.live || c.expires_at_ms.is_some() {
+        page.end(c.expires_at_ms)
+    } else {
+        Cell::none()
+    };
+    vec![
+        ("CREDENTIAL", names.join(", ").into()),
+        ("KIND", kind.into()),
+        ("VERDICT", verdict_cell(&name(c.verdict()))),
+        ("GENERATION", c.generation.into()),
+        ("EXPIRES", expires),
+    ]
+}
+
+/// The lines that list where a credential may be sent.
+pub fn destinations(credential: &v1::Credential) -> Vec<String> {
+    let mut lines = Vec::new();
+    if !credential.destinations.is_empty() {
+        let listed = credential.destinations.join(", ");
+        lines.push(format!("{} may be sent to {listed}", credential.key));
+    }
+    if !credential.route_only_destinations.is_empty() {
+        let listed = credential.route_only_destinations.join(", ");
+        lines.push(format!("  only through routes: {listed}"));
+    }
+    lines
+}
 
 /// The state of a credential, and where it may be sent.
 pub fn summary(credential: &v1::Credential, page: &Page) -> Cell {

@@ -3,26 +3,21 @@
 use evermint_core::suggestion::Target;
 use evermint_proto::v1;
 
+use crate::findings::Finding;
 use crate::page::{Cell, Page, Tone, absolute};
+use crate::words::placed;
 
-/// Names the key, the host and the time.
-pub fn finding(key: &v1::RefusedKey) -> String {
-    let place = match key.workspace.as_str() {
-        "default" => String::new(),
-        workspace => format!(" in workspace {workspace}"),
-    };
-    format!(
-        "{}/{}{place}: since {}, {}",
-        key.provider,
-        key.credential_key,
-        absolute(key.since_ms),
-        key.cause
+/// Names the key, the host and the time, with a command that replaces the key.
+pub fn finding(key: &v1::RefusedKey, target: &Target) -> Finding {
+    let name = format!("{}/{}", key.provider, key.credential_key);
+    let (name, since) = (placed(&key.workspace, &name), absolute(key.since_ms));
+    let text = format!("{name}: since {since}, {}", key.cause);
+    let remedy = target.in_workspace(&key.workspace).complete(&key.remedy);
+    Finding::warning("credentials", text, remedy).about(
+        &key.workspace,
+        &key.provider,
+        &key.credential_key,
     )
-}
-
-/// How to replace the key, with a command that the reader can paste.
-pub fn remedy(key: &v1::RefusedKey, target: &Target) -> String {
-    target.in_workspace(&key.workspace).complete(&key.remedy)
 }
 
 /// Adds the finding and the remedy of each key.
@@ -32,8 +27,9 @@ pub fn render<'a>(
     page: &mut Page,
 ) {
     for key in keys {
+        let Finding { text, remedy, .. } = finding(key, target);
         page.line("");
-        page.line(Cell::new(format!("warning: {}", finding(key)), Tone::Warn));
-        page.line(format!("  {}", remedy(key, target)));
+        page.line(Cell::new(format!("warning: {text}"), Tone::Warn));
+        page.line(format!("  {remedy}"));
     }
 }

@@ -1,5 +1,7 @@
 //! Small helpers for wording: the names of enum values, the colours of verdicts, and plurals.
 
+use std::collections::BTreeMap;
+
 use serde::Serialize;
 
 use crate::page::{Cell, Tone};
@@ -30,6 +32,25 @@ pub fn verdict_cell(verdict: &str) -> Cell {
 /// The text, or `otherwise` if it is empty.
 pub fn text_or<'a>(text: &'a str, otherwise: &'a str) -> &'a str {
     if text.is_empty() { otherwise } else { text }
+}
+
+/// The text, or `-` if it is empty.
+pub fn text_cell(text: &str) -> Cell {
+    Some(text).filter(|text| !text.is_empty()).into()
+}
+
+/// Labels or other pairs as they are typed: `team=sales, stage=test`.
+pub fn pairs(pairs: &BTreeMap<String, String>) -> String {
+    let pairs = pairs.iter().map(|(name, value)| format!("{name}={value}"));
+    Vec::from_iter(pairs).join(", ")
+}
+
+/// The name with its workspace, unless that is the default one.
+pub(crate) fn placed(workspace: &str, name: &str) -> String {
+    match workspace {
+        "default" => name.to_owned(),
+        _ => format!("{name} in workspace {workspace}"),
+    }
 }
 
 /// A number with the words that agree with it: "1 user", or "2 users".

@@ -3,33 +3,13 @@
 use std::collections::BTreeMap;
 
 use evermint_proto::v1;
-use evermint_report::cluster::warnings;
-use evermint_report::page::{Cell, Form, Page, Row, Tone, span};
+use evermint_report::cluster::{replica_row, tolerance, warnings};
+use evermint_report::page::{Cell, Form, Page, Tone, span};
 use evermint_report::words::name;
 
 use crate::common::hints;
 use crate::common::out::Render;
 use crate::common::view::text_cell;
-
-fn replica_row(status: &v1::GetClusterStatusResponse, replica: &v1::Replica, page: &Page) -> Row {
-    let role = if status.leader == Some(replica.id) {
-        Cell::new("leader", Tone::Good)
-    } else if replica.voter {
-        "voter".into()
-    } else {
-        "standby".into()
-    };
-    let heartbeat = replica.last_heard_ms.map(|ms| format!("{} ago", span(ms)));
-    vec![
-        ("REPLICA", replica.id.into()),
-        ("ROLE", role),
-        ("SHARDS", page.detail(u64::from(replica.shards))),
-        ("LAG", replica.lag.into()),
-        ("HEARTBEAT", heartbeat.into()),
-        ("API", text_cell(&replica.api_address)),
-        ("PEER", text_cell(&replica.peer_address)),
-    ]
-}
 
 /// Lists each version with the replicas that run it.
 fn versions(replicas: &[v1::Replica]) -> String {
@@ -46,24 +26,6 @@ fn versions(replicas: &[v1::Replica]) -> String {
         .map(|(version, ids)| format!("{version} on {}", ids.join(", ")))
         .collect();
     parts.join("; ")
-}
-
-/// The number of voters that can fail without stopping writes.
-fn tolerance(status: &v1::GetClusterStatusResponse) -> Cell {
-    let voters = status
-        .replicas
-        .iter()
-        .filter(|replica| replica.voter)
-        .count();
-    match status.tolerated_failures {
-        None => Cell::new(
-            format!(
-                "no quorum: less than a majority of the {voters} voters is available; writes wait"
-            ),
-            Tone::Bad,
-        ),
-        Some(n) => Cell::from(format!("{n} of {voters} voters can fail")),
-    }
 }
 
 fn render_fields(status: &v1::GetClusterStatusResponse, page: &mut Page) {

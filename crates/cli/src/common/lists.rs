@@ -3,18 +3,15 @@
 
 use evermint_core::suggestion::Suggestion;
 use evermint_proto::v1;
-use evermint_report::audit;
-use evermint_report::page::{Form, Page};
+use evermint_report::page::Page;
 use evermint_report::providers::attention;
+use evermint_report::{audit, clients, connectors, sandboxes};
 
-use crate::client::view as client;
 use crate::common::hints::hint;
 use crate::common::out::Render;
-use crate::connector::view as connector;
 use crate::inference::view as route;
 use crate::profile::view as profile;
 use crate::provider::view as provider;
-use crate::sandbox::view as sandbox;
 
 /// For each `Response: field`, renders the response as the object in that field.
 macro_rules! show_object {
@@ -61,15 +58,15 @@ macro_rules! show_list {
 
 show_list! {
     ListAuditResponse: records, audit::row, "no audit records match";
-    ListClientsResponse: clients, client::row,
+    ListClientsResponse: clients, clients::row,
         &none_yet("clients", &hint!("client create NAME --provider PROVIDER"));
-    ListConnectionsResponse: connections, connector::connection_row, "no connections match";
-    ListConnectorsResponse: connectors, connector::row,
+    ListConnectionsResponse: connections, connectors::connection_row, "no connections match";
+    ListConnectorsResponse: connectors, connectors::row,
         &none_yet("connectors", &hint!("connector create NAME --type TYPE"));
     ListProfilesResponse: profiles, profile::row, "no profiles";
     ListRoutesResponse: routes, route::row,
         &none_yet("routes", &hint!("inference set --provider NAME --model MODEL"));
-    ListSandboxesResponse: sandboxes, sandbox::row,
+    ListSandboxesResponse: sandboxes, sandboxes::row,
         &none_yet("sandboxes", &hint!("sandbox create NAME --provider PROVIDER"));
 }
 
@@ -77,9 +74,7 @@ impl Render for v1::ListProvidersResponse {
     fn render(&self, page: &mut Page) {
         let empty = none_yet("providers", &hint!("provider create NAME --type TYPE"));
         page.table(&self.providers, &empty, provider::row);
-        if page.form() != Form::Piped
-            && let Some(warning) = attention(&self.providers, &super::hints::target())
-        {
+        if let Some(warning) = attention(&self.providers, &super::hints::target()) {
             page.line(warning);
         }
 

@@ -7,15 +7,11 @@
 
 use evermint_proto::v1;
 use evermint_report::page::{Cell, Page, Tone};
+pub use evermint_report::words::text_cell;
 use serde::Serialize;
 
 use crate::common::out::Render;
 use crate::refresh::revocation::view as revocation;
-
-/// The text, or `-` if it is empty.
-pub fn text_cell(text: &str) -> Cell {
-    Some(text).filter(|text| !text.is_empty()).into()
-}
 
 /// Adds an empty line and these lines, if there are any.
 pub fn paragraph(lines: impl Iterator<Item = String>, page: &mut Page) {

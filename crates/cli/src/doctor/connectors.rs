@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use anyhow::Result;
 use evermint_proto::v1;
-use evermint_report::connectors::{Finding, of_connector, of_webhook};
+use evermint_report::findings::connectors;
 use tonic::Code;
 
-use super::view::{CheckLevel, CheckResults};
+use super::view::CheckResults;
 use crate::common::context::ClientContext;
 use crate::common::{ListArgs, PAGE, all_pages, hints};
 
@@ -27,37 +27,9 @@ pub(super) async fn check(
     })
     .await?;
 
-    if !connectors.is_empty()
-        && connectors
-            .iter()
-            .all(|c| c.needs_reauthorization + c.failing + c.refused_keys == 0)
-    {
-        let users: u64 = connectors.iter().map(|c| c.connections).sum();
-        findings.ok(
-            "connectors",
-            format!(
-                "connectors: {}, users: {users}, none with a problem",
-                connectors.len()
-            ),
-        );
-    }
+    let target = hints::target();
+    findings.0.extend(connectors::check(&connectors, &target));
 
-    for finding in connectors
-        .iter()
-        .flat_map(|c| of_connector(c, &hints::target()))
-    {
-        add_finding(findings, "connectors", finding);
-    }
-    if connectors
-        .iter()
-        .any(|c| !c.user_keys && c.redirect_uri.is_empty())
-    {
-        findings.warning(
-            "connectors",
-            "users cannot log in, because the replica has no public address",
-            "set login.public_url on each replica",
-        );
-    }
     // The replica's own check counts the webhooks of the other workspaces.
     let webhook_workspaces: BTreeSet<_> = connectors
         .iter()
@@ -65,13 +37,8 @@ pub(super) async fn check(
         .chain([&client.workspace])
         .collect();
     for workspace in webhook_workspaces {
-        for finding in webhooks(workspace, client)
-            .await?
-            .iter()
-            .flatten()
-            .filter_map(|webhook| of_webhook(webhook, &hints::target()))
-        {
-            add_finding(findings, "webhooks", finding);
+        for webhook in webhooks(workspace, client).await?.unwrap_or_default() {
+            findings.0.extend(connectors::of_webhook(&webhook, &target));
         }
     }
     Ok(())
@@ -91,13 +58,4 @@ pub(crate) async fn webhooks(
         .read_unless(Code::PermissionDenied, request)
         .await?;
     Ok(list.map(|list| list.webhooks))
-}
-
-fn add_finding(findings: &mut CheckResults, check: &'static str, finding: Finding) {
-    let level = if finding.is_serious {
-        CheckLevel::Problem
-    } else {
-        CheckLevel::Warning
-    };
-    findings.add(check, level, finding.text, &finding.remedy);
 }

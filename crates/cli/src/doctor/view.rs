@@ -1,37 +1,17 @@
 //! Findings of `doctor`.
 
 use evermint_process::exit::advice;
+use evermint_report::findings::Finding;
+pub use evermint_report::findings::Level as CheckLevel;
 use evermint_report::page::{Cell, Form, Page, Tone};
+use evermint_report::words::name;
 use serde::Serialize;
 
 use crate::common::out::Render;
 
 /// The answer of `doctor`.
 #[derive(Debug, Default, Serialize)]
-pub struct CheckResults(pub Vec<CheckResult>);
-
-/// One line of `evermint doctor`.
-#[derive(Debug, Serialize)]
-pub struct CheckResult {
-    /// The checked part, such as `disk`.
-    pub check: &'static str,
-    pub level: CheckLevel,
-    pub finding: String,
-    /// The hint for the operator; empty if there is nothing to do.
-    pub remedy: String,
-}
-
-/// Severities, the worst last.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-#[serde(rename_all = "lowercase")]
-pub enum CheckLevel {
-    /// Nothing to do.
-    Ok,
-    /// It can become a problem.
-    Warning,
-    /// Something does not work, or soon will not.
-    Problem,
-}
+pub struct CheckResults(pub Vec<Finding>);
 
 impl CheckResults {
     /// Adds a check that passed.
@@ -51,36 +31,18 @@ impl CheckResults {
 
     /// Adds an error as a problem. `otherwise` is the remedy if the error has none.
     pub fn error(&mut self, check: &'static str, error: &anyhow::Error, otherwise: &str) {
-        self.problem(
-            check,
-            format!("{error:#}"),
-            advice(error).unwrap_or(otherwise),
-        );
+        let remedy = advice(error).unwrap_or(otherwise);
+        self.problem(check, format!("{error:#}"), remedy);
     }
 
-    /// Adds a finding; `remedy` is empty if there is nothing to do.
-    pub fn add(
+    fn add(
         &mut self,
         check: &'static str,
         level: CheckLevel,
-        finding: impl Into<String>,
+        text: impl Into<String>,
         remedy: &str,
     ) {
-        let (finding, remedy) = (finding.into(), remedy.to_owned());
-        self.0.push(CheckResult {
-            check,
-            level,
-            finding,
-            remedy,
-        });
-    }
-
-    /// The worst level that a check finds.
-    #[cfg(test)]
-    pub fn worst_of(check: impl FnOnce(&mut Self)) -> Option<CheckLevel> {
-        let mut findings = Self::default();
-        check(&mut findings);
-        findings.0.iter().map(|finding| finding.level).max()
+        self.0.push(Finding::new(check, level, text, remedy));
     }
 
     /// Whether something does not work.
@@ -96,7 +58,7 @@ impl Render for CheckResults {
         if self.0.is_empty() {
             page.line("no problem was found");
         }
-        let mut findings: Vec<&CheckResult> = self.0.iter().collect();
+        let mut findings: Vec<&Finding> = self.0.iter().collect();
         if page.form() == Form::Short {
             findings.retain(|finding| finding.level != CheckLevel::Ok);
         }
@@ -107,18 +69,15 @@ impl Render for CheckResults {
 
         findings.sort_by_key(|finding| std::cmp::Reverse(finding.level));
         for finding in findings {
-            let (word, tone) = match finding.level {
-                CheckLevel::Ok => ("ok", Tone::Good),
-                CheckLevel::Warning => ("warning", Tone::Warn),
-                CheckLevel::Problem => ("problem", Tone::Bad),
-            };
+            let word = name(finding.level);
+
             // These findings are complete sentences, and include a replica that is not running.
             let line = if page.form() == Form::Short && finding.check == "quorum" {
-                format!("{word:7}  {}", finding.finding)
+                format!("{word:7}  {}", finding.text)
             } else {
-                format!("{word:7}  {}: {}", finding.check, finding.finding)
+                format!("{word:7}  {}: {}", finding.check, finding.text)
             };
-            page.line(Cell::new(line, tone));
+            page.line(Cell::new(line, finding.level.tone()));
             if !finding.remedy.is_empty() {
                 page.line(format!("         try: {}", finding.remedy));
             }

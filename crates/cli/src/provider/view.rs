@@ -3,32 +3,13 @@
 
 use evermint_core::profile::DEFAULT_MARK;
 use evermint_proto::v1;
-use evermint_report::page::{Cell, Page, Row, Tone, absolute};
-use evermint_report::words::{name, verdict_cell};
+use evermint_report::page::{Cell, Page, Row, Tone};
+use evermint_report::words::pairs;
 use evermint_report::{providers, refused_key};
 
 use crate::common::hints::{self, hint};
-use crate::common::labels;
 use crate::common::out::Render;
 use crate::common::view::{paragraph, text_cell};
-
-pub(crate) fn credential(c: &v1::Credential, page: &Page) -> Row {
-    let names = std::iter::once(&c.key).chain(&c.outputs);
-    let names: Vec<&str> = names.map(String::as_str).collect();
-    let kind = if c.refreshed { "refreshed" } else { "static" };
-    let expires = if c.live || c.expires_at_ms.is_some() {
-        page.end(c.expires_at_ms)
-    } else {
-        Cell::none()
-    };
-    vec![
-        ("CREDENTIAL", names.join(", ").into()),
-        ("KIND", kind.into()),
-        ("VERDICT", verdict_cell(&name(c.verdict()))),
-        ("GENERATION", c.generation.into()),
-        ("EXPIRES", expires),
-    ]
-}
 
 /// Says that no call gets a credential, and how to change that.
 pub(crate) fn without_destination(provider: &str, key: &str) -> String {
@@ -40,22 +21,6 @@ pub(crate) fn without_destination(provider: &str, key: &str) -> String {
             key
         )
     )
-}
-
-fn destinations(provider: &v1::Provider, credential: &v1::Credential) -> Vec<String> {
-    let mut lines = Vec::new();
-    if credential.withheld {
-        lines.push(without_destination(&provider.name, &credential.key));
-    }
-    if !credential.destinations.is_empty() {
-        let listed = credential.destinations.join(", ");
-        lines.push(format!("{} may be sent to {listed}", credential.key));
-    }
-    if !credential.route_only_destinations.is_empty() {
-        let listed = credential.route_only_destinations.join(", ");
-        lines.push(format!("  only through routes: {listed}"));
-    }
-    lines
 }
 
 /// Adds a warning for each stopped route.
@@ -104,7 +69,7 @@ fn render_summary(provider: &v1::Provider, page: &mut Page) {
         page.summary(format!("settings: {}", Vec::from_iter(settings).join(", ")));
     }
     if !provider.labels.is_empty() {
-        page.summary(format!("labels: {}", labels::shown(&provider.labels)));
+        page.summary(format!("labels: {}", pairs(&provider.labels)));
     }
     if provider.credentials.is_empty() {
         page.summary("it has no credentials");
@@ -120,25 +85,7 @@ fn render_summary(provider: &v1::Provider, page: &mut Page) {
 }
 
 fn render_details(provider: &v1::Provider, page: &mut Page) {
-    let mut fields = vec![
-        ("name", Cell::from(provider.name.as_str())),
-        ("workspace", provider.workspace.as_str().into()),
-        ("type", provider.r#type.as_str().into()),
-        ("id", provider.id.as_str().into()),
-        ("version", provider.version.into()),
-        ("created", absolute(provider.created_at_ms).into()),
-    ];
-    for (key, value) in &provider.config {
-        let is_default = provider.config.get(&format!("{DEFAULT_MARK}{key}")) == Some(value);
-        let remark = if is_default { " (default)" } else { "" };
-        if !key.starts_with(DEFAULT_MARK) {
-            fields.push(("config", format!("{key}={value}{remark}").into()));
-        }
-    }
-    if !provider.labels.is_empty() {
-        fields.push(("labels", labels::shown(&provider.labels).into()));
-    }
-    page.fields(&fields);
+    page.fields(&providers::fields(provider));
     page.line("");
     page.table(
         &provider.credentials,
@@ -146,15 +93,17 @@ fn render_details(provider: &v1::Provider, page: &mut Page) {
             "no credentials; {} shows how to add a minted one",
             hint!("provider refresh configure --help")
         ),
-        credential,
+        providers::credential_row,
     );
-    paragraph(
-        provider
-            .credentials
-            .iter()
-            .flat_map(|c| destinations(provider, c)),
-        page,
-    );
+
+    let mut destinations = Vec::new();
+    for credential in &provider.credentials {
+        if credential.withheld {
+            destinations.push(without_destination(&provider.name, &credential.key));
+        }
+        destinations.extend(providers::destinations(credential));
+    }
+    paragraph(destinations.into_iter(), page);
 }
 
 #[cfg(test)]

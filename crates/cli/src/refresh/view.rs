@@ -1,10 +1,10 @@
 //! The output of `evermint provider refresh`: the settings and the state of minted credentials.
 
-use evermint_core::strategy::Strategy;
 use evermint_proto::v1;
 use evermint_report::changes;
 use evermint_report::explain::remedy;
-use evermint_report::page::{Cell, Page, Row, Tone, span};
+use evermint_report::page::{Cell, Page, Row, Tone};
+use evermint_report::refreshes::setting_fields;
 use evermint_report::refused_key;
 use evermint_report::words::{name, verdict_cell, verdict_tone};
 use serde::Serialize;
@@ -12,7 +12,6 @@ use serde::Serialize;
 use super::revocation::view as revocation;
 use crate::common::hints::{self, hint};
 use crate::common::out::Render;
-use crate::common::view::text_cell;
 
 fn row(r: &v1::RefreshStatus, page: &Page) -> Row {
     vec![
@@ -112,62 +111,6 @@ fn render_summary(refresh: &v1::RefreshStatus, page: &mut Page) {
         && let Some(end) = refresh.expires_at_ms
     {
         page.summary(format!("the current token expires {}", page.when(end)));
-    }
-}
-
-fn setting_fields(refresh: &v1::RefreshStatus, page: &Page) -> Vec<(&'static str, Cell)> {
-    let mut fields = vec![
-        ("strategy", refresh.strategy.as_str().into()),
-        ("token endpoint", text_cell(&refresh.token_url)),
-        ("revocation endpoint", text_cell(&refresh.revoke_url)),
-        ("scopes", text_cell(&refresh.scopes.join(" "))),
-        ("replay policy", replay_cell(refresh)),
-        ("refresh before", duration_cell(refresh.refresh_before_ms)),
-        ("not before", duration_cell(refresh.not_before_ms)),
-        ("max lifetime", duration_cell(refresh.max_lifetime_ms)),
-        ("material", text_cell(&refresh.material.join(", "))),
-    ];
-    if !refresh.identity_subject.is_empty() {
-        fields.push(("subject", refresh.identity_subject.as_str().into()));
-    }
-    for (name, value) in &refresh.public_material {
-        fields.push(("public material", format!("{name}={value}").into()));
-    }
-    for (output, key) in &refresh.outputs {
-        fields.push(("output", format!("{output} as {key}").into()));
-    }
-    for (name, at) in &refresh.material_expires_at_ms {
-        let expiry = format!("{name} {}", page.when(*at));
-        fields.push(("material expires", expiry.into()));
-    }
-    fields
-}
-
-fn duration_cell(ms: Option<u64>) -> Cell {
-    ms.map_or_else(Cell::none, |ms| span(ms).into())
-}
-
-/// The replay policy, or a dash if the strategy has no refresh token to which it could apply.
-fn replay_cell(refresh: &v1::RefreshStatus) -> Cell {
-    let keeps_material = refresh
-        .strategy
-        .parse()
-        .is_ok_and(|strategy: Strategy| !strategy.consumes_material());
-
-    if keeps_material {
-        Cell::none()
-    } else {
-        replay_policy(refresh.replay).into()
-    }
-}
-
-fn replay_policy(policy: Option<v1::ReplayPolicy>) -> String {
-    use v1::replay_policy::Kind;
-    let policy = policy.unwrap_or_default();
-    match policy.kind() {
-        Kind::Safe => "reusable".to_owned(),
-        Kind::Grace => format!("grace={}", span(policy.grace_ms).replace(' ', "")),
-        Kind::Strict | Kind::Unspecified => "single-use".to_owned(),
     }
 }
 
@@ -374,8 +317,8 @@ mod tests {
             strategy: "oauth2-client-credentials".into(),
             ..status()
         };
-        assert_eq!(replay_cell(&refresh).text(), "-");
-        assert_eq!(replay_cell(&status()).text(), "grace=30s");
+        assert!(shown(&refresh).contains("replay policy        -\n"));
+        assert!(shown(&status()).contains("replay policy        grace=30s\n"));
     }
 
     #[test]

@@ -2,6 +2,8 @@
 
 pub(crate) mod parts;
 
+use std::io::IsTerminal as _;
+
 use anyhow::Result;
 use clap::ValueEnum;
 use evermint_process::stdio::write;
@@ -122,7 +124,10 @@ pub fn text(render: impl FnOnce(&mut Page)) -> String {
 
 /// Like [`text`]. `form` applies only if standard output is a terminal.
 fn text_in(form: Form, render: impl FnOnce(&mut Page)) -> String {
-    let mut page = Page::new(Style::of_stdout(), wall_ms()).in_form(form.at_terminal());
+    let mut page = Page::new(Style::of_stdout(), wall_ms());
+    if std::io::stdout().is_terminal() {
+        page = page.in_form(form);
+    }
     render(&mut page);
     page.text().to_owned()
 }

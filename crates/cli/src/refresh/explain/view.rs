@@ -35,8 +35,7 @@ impl Render for Explanation {
             ("credential", refresh.credential_key.as_str().into()),
             ("verdict", verdict_cell(&name(refresh.verdict()))),
         ];
-        let state = self.fields(page).into_iter();
-        fields.extend(state.map(|(name, value)| (name, value.into())));
+        fields.extend(self.fields(page));
         let cause = evermint_report::changes::problem(refresh);
         if !cause.is_empty() {
             fields.push(("cause", cause.into()));
@@ -87,7 +86,7 @@ impl Render for Explanations {
             page.table(
                 &self.static_credentials,
                 "",
-                crate::provider::view::credential,
+                evermint_report::providers::credential_row,
             );
             page.line(
                 "A static credential is served as it is, until you replace it or it expires.",
