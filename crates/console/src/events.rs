@@ -23,7 +23,7 @@ const UPDATE_MAX: Duration = Duration::from_secs(10);
 pub(crate) async fn stream(State(site): State<Site>, request: Parts) -> Result<Response, Refusal> {
     let changes = match Visit::new(&request, &site).await {
         // An event stream cannot follow a redirect to the login page, so it gets a plain 401.
-        Err(Refusal::Login(_)) => return Ok(StatusCode::UNAUTHORIZED.into_response()),
+        Err(Refusal::Login(..)) => return Ok(StatusCode::UNAUTHORIZED.into_response()),
         visit => visit?.view.changes(),
     };
 

@@ -10,7 +10,7 @@
 //! | `visit` | the user of a request, with the API |
 //! | `html` | what the templates in `templates/` show |
 //! | `form` | shows a form, and runs it once |
-//! | `objects` | lists, links and fields that several nouns share |
+//! | `objects` | links and fields that several nouns share |
 //! | `trail` | the search in the audit trail, and plots |
 //! | the others | the pages and forms of one noun |
 //!
@@ -41,6 +41,8 @@ use site::{Console, Scheme, guard, listener};
 pub use site::{Replica, ReplicaSlot};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
+use tonic::Status;
+use visit::Refusal;
 
 /// The pages for a listener without TLS, which answer only browsers on this host. Open ones are
 /// updated until `closed`.
@@ -85,5 +87,6 @@ fn pages(console: Console) -> Router {
         .route("/console.css", file("text/css", style))
         .route("/console.js", file("text/javascript", script))
         .route("/icon.svg", file("image/svg+xml", icon))
+        .fallback(async || Refusal::from(Status::not_found("the console has no such page")))
         .layer(middleware::from_fn_with_state(scheme, guard::guard))
 }

@@ -18,14 +18,17 @@ use evermint_core::suggestion::Target;
 use evermint_gateway::{Caller, LocalChannel, LocalClient, LocalLogin};
 use evermint_proto::reason::Reason;
 use evermint_proto::{Method, v1};
-use evermint_report::page::{Cell, Page, Tone};
+use evermint_report::page::{Cell, Page, Style, Tone};
 use tonic::client::Grpc;
 use tonic::{Code, Request, Status};
 use tonic_prost::ProstCodec;
 
 use crate::html::sheet::Sheet;
-use crate::html::{Frame, Section, clock, html, link, link_in};
+use crate::html::{Frame, Section, html, link, link_in};
 use crate::site::{Scheme, Site, openid};
+
+/// The page size for lists that the console reads completely.
+pub(crate) const LIST_PAGE: u32 = 1_000;
 
 /// The user, and the page that the user asks for.
 #[derive(Clone)]
@@ -36,9 +39,11 @@ pub(crate) struct Visit {
     /// The workspace of the query, or the default one.
     pub(crate) workspace: Workspace,
     pub(crate) path: String,
-    pub(crate) query: BTreeMap<String, String>,
+    query: BTreeMap<String, String>,
     /// The URL of the console, without a path.
     pub(crate) origin: String,
+    /// The words of the search, in lower case.
+    words: Vec<String>,
     api: LocalChannel,
 }
 
@@ -74,7 +79,7 @@ impl Visit {
                     Some(LocalLogin::Header(_)) | None => "/login",
                 };
                 let to = request.uri.path_and_query().map_or("/", |to| to.as_str());
-                return Err(Refusal::Login((page, to.to_owned())));
+                return Err(Refusal::Login(page, to.to_owned()));
             }
             Err(status) => return Err(status.into()),
         };
@@ -88,7 +93,10 @@ impl Visit {
                 .map_err(|error| Status::invalid_argument(format!("workspace: {error}")))?,
         };
 
+        let search = query.get("q").map_or("", String::as_str);
+
         Ok(Self {
+            words: search.split_whitespace().map(str::to_lowercase).collect(),
             site: Arc::clone(site),
             view: Arc::clone(&replica.view),
             caller,
@@ -115,6 +123,24 @@ impl Visit {
             .map_err(|status| self.complete_error(&status))
     }
 
+    /// Fetches all pages of a list. `request` gets the token of a page, and `next` finds that of the
+    /// next one.
+    pub(crate) async fn pages<M: Method>(
+        &self,
+        request: impl Fn(String) -> M,
+        next: fn(&M::Response) -> &str,
+    ) -> Result<Vec<M::Response>, Status> {
+        let (mut pages, mut token) = (Vec::new(), String::new());
+        loop {
+            let page = self.call(request(token)).await?;
+            token = next(&page).to_owned();
+            pages.push(page);
+            if token.is_empty() {
+                return Ok(pages);
+            }
+        }
+    }
+
     fn complete_error(&self, status: &Status) -> Status {
         if Reason::from_status(status).is_some_and(Reason::quotes_issuer) {
             return status.clone();
@@ -136,15 +162,19 @@ impl Visit {
         self.caller.may(v1::ListAuditRequest::PATH, None)
     }
 
-    /// A workspace in which the user may call the method of the request `M`; the default one if
-    /// possible.
-    pub(crate) fn workspace_for<M: Method>(&self) -> Option<Workspace> {
-        let mut all = vec![Workspace::default_workspace()];
-        if let Caller::Operator(operator) = &self.caller {
-            all.extend(operator.roles.workspaces().cloned());
-        }
-        all.into_iter()
-            .find(|workspace| self.caller.may(M::PATH, Some(workspace)))
+    /// The link to a page that sends the request `M`, in a workspace where the user may do that;
+    /// the default one if possible.
+    pub(crate) fn link_for<M: Method>(&self, path: &str) -> Option<String> {
+        let (allowed, default) = (
+            Workspaces::for_method::<M>(&self.caller),
+            Workspace::default_workspace(),
+        );
+        let workspace = if allowed.contains(&default) {
+            &default
+        } else {
+            allowed.0.first()?.as_ref()?
+        };
+        Some(link_in(workspace.as_str(), path, &[]))
     }
 
     /// The target of the commands that a page suggests. The user's contexts are unknown here, so it
@@ -166,7 +196,46 @@ impl Visit {
 
     /// The link to a page about the workspace of this one.
     pub(crate) fn link(&self, path: &str, query: &[(&str, &str)]) -> String {
-        link_in(&self.workspace, path, query)
+        link_in(self.workspace.as_str(), path, query)
+    }
+
+    /// The link to the page of an object of this workspace, such as `/client?client=NAME`.
+    pub(crate) fn page_of(&self, kind: &str, name: &str) -> String {
+        self.link(&format!("/{kind}"), &[(kind, name)])
+    }
+
+    /// The link to another page about the object of this one.
+    pub(crate) fn related(&self, path: &str) -> String {
+        let names = match self.kind() {
+            "connection" => &["connector", "user"][..],
+            "credential" | "rotate" => &["provider", "key"],
+            kind => &[kind],
+        };
+        self.link(
+            path,
+            &Vec::from_iter(names.iter().map(|name| (*name, self.param(name)))),
+        )
+    }
+
+    /// The link to the page of the object that this page is about.
+    pub(crate) fn object_page(&self) -> String {
+        match self.kind() {
+            "rotate" => self.related("/credential"),
+            kind => self.related(&format!("/{kind}")),
+        }
+    }
+
+    /// The first segment of the path.
+    fn kind(&self) -> &str {
+        self.path.split('/').nth(1).unwrap_or_default()
+    }
+
+    /// Whether `text` contains all words of the page's search, ignoring case.
+    pub(crate) fn finds(&self, text: impl FnOnce() -> String) -> bool {
+        self.words.is_empty() || {
+            let text = text().to_lowercase();
+            self.words.iter().all(|word| text.contains(word))
+        }
     }
 
     /// The link to this page with other parameters. An empty value removes one.
@@ -181,7 +250,7 @@ impl Visit {
     /// Formats dates, such as those in the API's responses. Convert cluster time with `State::date`
     /// first.
     pub(crate) fn calendar(&self) -> Page {
-        clock(self.view.state().date(self.view.now()).0)
+        Page::new(Style::default(), self.view.state().date(self.view.now()).0)
     }
 
     /// The frame of a page that does not reload by itself.
@@ -208,14 +277,44 @@ impl Visit {
         }
     }
 
-    /// Renders a page that scans the state, on a thread that may block.
-    pub(crate) async fn scan(
-        self,
-        page: impl FnOnce(&Self) -> Response + Send + 'static,
-    ) -> Result<Response, Refusal> {
-        let page = tokio::task::spawn_blocking(move || page(&self)).await;
-        let failed = |_| Status::internal("the search failed; see the log of the replica");
-        Ok(page.map_err(failed)?)
+    /// Runs a search of the state on a thread that may block.
+    pub(crate) async fn scan<T: Send + 'static>(
+        &self,
+        search: impl FnOnce(&Self) -> T + Send + 'static,
+    ) -> Result<T, Status> {
+        let visit = self.clone();
+        let found = tokio::task::spawn_blocking(move || search(&visit)).await;
+        found.map_err(|_| Status::internal("the search failed; see the log of the replica"))
+    }
+}
+
+/// The workspaces in which a user may do something. `None` stands for all.
+pub(crate) struct Workspaces(pub(crate) Vec<Option<Workspace>>);
+
+impl Workspaces {
+    pub(crate) fn for_method<M: Method>(caller: &Caller) -> Self {
+        let mut all = match caller {
+            Caller::Operator(operator) if !caller.may(M::PATH, None) => {
+                operator.roles.workspaces().cloned().map(Some).collect()
+            }
+            _ => vec![None],
+        };
+        all.retain(|workspace| caller.may(M::PATH, workspace.as_ref()));
+        Self(all)
+    }
+
+    pub(crate) fn contains(&self, workspace: &Workspace) -> bool {
+        self.0
+            .iter()
+            .any(|own| own.as_ref().is_none_or(|own| own == workspace))
+    }
+
+    /// The names for list requests; an empty one stands for all workspaces.
+    pub(crate) fn names(&self) -> Vec<String> {
+        self.0
+            .iter()
+            .map(|own| own.as_ref().map_or_default(ToString::to_string))
+            .collect()
     }
 }
 
@@ -232,7 +331,7 @@ pub(crate) async fn call<M: Method>(api: LocalChannel, request: M) -> Result<M::
 /// Why a request does not get the page that it asked for.
 pub(crate) enum Refusal {
     /// The user has to log in at the first path, and then returns to the second.
-    Login((&'static str, String)),
+    Login(&'static str, String),
     /// The page says why.
     Status(Status),
 }
@@ -246,7 +345,7 @@ impl From<Status> for Refusal {
 impl IntoResponse for Refusal {
     fn into_response(self) -> Response {
         let status = match self {
-            Self::Login((page, to)) => {
+            Self::Login(page, to) => {
                 return Redirect::to(&link(page, &[("to", &to)])).into_response();
             }
             Self::Status(status) => status,
@@ -258,9 +357,10 @@ impl IntoResponse for Refusal {
             // While the replica is unavailable, the page keeps reloading, so that it shows its
             // contents once the replica responds.
             is_live: status.code() == Code::Unavailable,
+            sections: Section::ALL.map(|section| (section, false)).into(),
             ..Frame::bare("Problem")
         };
-        let mut page = Sheet::new(frame).back("/", "All credentials");
+        let mut page = Sheet::new(frame);
         page.notices.push(Cell::new(status.message(), Tone::Bad));
         (http_status(status.code()), html(&page)).into_response()
     }

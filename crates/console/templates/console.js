@@ -108,7 +108,7 @@ search?.form.addEventListener("input", () => {
 });
 
 document.addEventListener("keydown", (event) => {
-  if (event.ctrlKey || event.metaKey || event.altKey || find("#rotate:popover-open, #form, #secret")) return;
+  if (event.ctrlKey || event.metaKey || event.altKey || find("#form, #secret")) return;
   if (event.target.matches("select, input:not(#search)")) return;
   const isTyping = event.target.matches("input");
   const links = [...document.querySelectorAll(".name a")];

@@ -41,6 +41,7 @@ pub mod testing;
 mod transport;
 mod validate;
 
+pub use api::grpc::encode::audit as encode_audit_record;
 pub use api::grpc::status::{REASON, RETRY, field_errors};
 pub use api::local::{LocalApi, LocalChannel, LocalClient, LocalLogin};
 pub use auth::admin_token::{AdminLogin, AdminToken};

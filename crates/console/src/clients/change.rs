@@ -1,9 +1,6 @@
 //! The forms that change and delete an OAuth client, and rotate its secret.
-//!
-//! Each form has two functions: one describes it, and the next one sends its values to the API (see
-//! `crate::form`).
 
-use evermint_proto::{Method, v1};
+use evermint_proto::v1;
 use tonic::Status;
 
 use super::show;
@@ -11,22 +8,11 @@ use crate::form::{Done, Form, Rejected, Typed, duration_text, pairs_text};
 use crate::html::field::Field;
 use crate::visit::Visit;
 
-/// An empty form about the client that the URL names, and that client. `title` builds the title
-/// from its name.
-async fn about<M: Method>(
-    visit: &Visit,
-    title: impl FnOnce(&str) -> String,
-    submit: &'static str,
-) -> Result<(Form, v1::Client), Status> {
-    let client = show::get(visit).await?;
-    let back = show::page(visit, &client.name);
-    let form = Form::new::<M>(visit, title(&client.name), submit, back);
-    Ok((form.for_object(&client.id), client))
-}
-
 pub(super) async fn form(visit: Visit) -> Result<Form, Status> {
-    let title = |name: &str| format!("Change client {name}");
-    let (mut form, client) = about::<v1::UpdateClientRequest>(&visit, title, "Save").await?;
+    let client = show::get(&visit).await?;
+    let title = format!("Change client {}", client.name);
+    let mut form =
+        Form::new::<v1::UpdateClientRequest>(&visit, title, "Save").for_object(&client.id);
     if let Some(backend) = &client.backend {
         let names = [&backend.connectors[..], &backend.providers[..]].concat();
         form.fields.extend([
@@ -100,12 +86,14 @@ pub(super) async fn save(visit: Visit, typed: Typed) -> Result<Done, Rejected> {
     } else {
         "Nothing has changed."
     };
-    Ok(Done::Page(show::page(&visit, &client.name), note.into()))
+    Ok(Done::back(&visit, note))
 }
 
 pub(super) async fn ask_rotate(visit: Visit) -> Result<Form, Status> {
-    let title = |name: &str| format!("Replace the secret of client {name}?");
-    let (form, _) = about::<v1::RotateClientSecretRequest>(&visit, title, "Replace secret").await?;
+    let client = show::get(&visit).await?;
+    let title = format!("Replace the secret of client {}?", client.name);
+    let form = Form::new::<v1::RotateClientSecretRequest>(&visit, title, "Replace secret")
+        .for_object(&client.id);
     let keep = Field::text("keep_old_ms", "The old secret stays valid for").value("1h");
     let keep = keep
         .required(true)
@@ -125,8 +113,10 @@ pub(super) async fn rotate(visit: Visit, typed: Typed) -> Result<Done, Rejected>
 }
 
 pub(super) async fn ask_delete(visit: Visit) -> Result<Form, Status> {
-    let title = |name: &str| format!("Delete client {name}?");
-    let (form, client) = about::<v1::DeleteClientRequest>(&visit, title, "Delete client").await?;
+    let client = show::get(&visit).await?;
+    let title = format!("Delete client {}?", client.name);
+    let form =
+        Form::new::<v1::DeleteClientRequest>(&visit, title, "Delete client").for_object(&client.id);
     let about = match client.backend {
         Some(_) => {
             "The backend's sandboxes are deleted too, so its running tasks lose their access."

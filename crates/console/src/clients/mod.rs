@@ -1,6 +1,5 @@
 //! The pages about OAuth clients.
 
-mod backend;
 mod change;
 mod create;
 mod show;
@@ -18,7 +17,7 @@ pub(crate) fn routes() -> Router<Site> {
         .route("/client/new", action(create::form, create::create))
         .route(
             "/client/new-backend",
-            action(backend::form, backend::create),
+            action(create::backend_form, create::backend),
         )
         .route("/client/edit", action(change::form, change::save))
         .route("/client/rotate", action(change::ask_rotate, change::rotate))

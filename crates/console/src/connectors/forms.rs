@@ -1,7 +1,4 @@
 //! The forms that create, change and delete a connector.
-//!
-//! Each form has two functions: `ask_*` describes it, and the next one sends its values to the API
-//! (see `crate::form`).
 
 use std::collections::BTreeMap;
 
@@ -12,7 +9,7 @@ use evermint_core::spent::REFRESH_TOKEN;
 use evermint_proto::v1;
 use tonic::Status;
 
-use super::show::{self, about};
+use super::show;
 use crate::form::{Done, Form, Rejected, Typed, duration_text};
 use crate::html::field::Field;
 use crate::html::html;
@@ -39,18 +36,17 @@ fn settings(profile: Option<&Profile>, stored: &BTreeMap<String, String>) -> Vec
     let tenancy = profile
         .and_then(|p| Some(p.tenancy(login_of(p)?, stored, &BTreeMap::new())))
         .unwrap_or_default();
-    let fields = profiles::settings(profile, stored)
-        .into_iter()
-        .map(
-            |field| match tenancy.key(field.name.trim_start_matches("config.")) {
-                Some(key) => field.required(false).hint(format!(
-                    "{}. Leave it empty to give it with each user's link.",
-                    key.description
-                )),
-                None => field,
-            },
-        );
-    fields.collect()
+    let mut fields = profiles::settings(profile, stored);
+    for field in &mut fields {
+        if let Some(key) = tenancy.key(field.name.trim_start_matches("config.")) {
+            field.is_required = false;
+            field.hint = format!(
+                "{}. Leave it empty to give it with each user's link.",
+                key.description
+            );
+        }
+    }
+    fields
 }
 
 /// The fields about the app, with the values of `connector`.
@@ -103,8 +99,8 @@ pub(super) async fn ask_create(visit: Visit) -> Result<Form, Status> {
     let profile = found.profile();
 
     let title = format!("New connector: {}", profiles::title(profile));
-    let back = visit.link("/connector/catalogue", &[]);
-    let mut form = Form::new::<v1::CreateConnectorRequest>(&visit, title, "Create connector", back)
+    let mut form = Form::new::<v1::CreateConnectorRequest>(&visit, title, "Create connector")
+        .back(visit.link("/connector/catalogue", &[]))
         .anywhere(&visit)
         .field(new_name().value(profile.id.as_str()));
     if profile.user_key(None).is_some() {
@@ -152,12 +148,14 @@ pub(super) async fn create(visit: Visit, typed: Typed) -> Result<Done, Rejected>
     };
     visit.call(request).await?;
     let note = format!("Created connector {name}. Your app needs a backend for it.");
-    Ok(Done::Page(show::page(&visit, name), note))
+    Ok(Done::Page(visit.page_of("connector", name), note))
 }
 
 pub(super) async fn ask_save(visit: Visit) -> Result<Form, Status> {
-    let title = |name: &str| format!("Settings of connector {name}");
-    let (mut form, connector) = about::<v1::UpdateConnectorRequest>(&visit, title, "Save").await?;
+    let connector = show::get(&visit).await?;
+    let title = format!("Settings of connector {}", connector.name);
+    let mut form =
+        Form::new::<v1::UpdateConnectorRequest>(&visit, title, "Save").for_object(&connector.id);
     let found = profiles::find(&visit, &connector.r#type).ok();
     let profile = found.as_ref().map(CatalogEntry::profile);
 
@@ -210,10 +208,8 @@ pub(super) async fn save(visit: Visit, typed: Typed) -> Result<Done, Rejected> {
         scopes: scopes.unwrap_or_default(),
         add_return_to,
         remove_return_to,
-        connect_url: typed
-            .is_changed("connect_url")
-            .then(|| typed.text("connect_url")),
-        app_name: typed.is_changed("app_name").then(|| typed.text("app_name")),
+        connect_url: typed.new_text("connect_url"),
+        app_name: typed.new_text("app_name"),
         keep_alive_ms: typed.is_changed("keep_alive_ms").then_some(keep_alive),
         ..Default::default()
     };
@@ -222,14 +218,15 @@ pub(super) async fn save(visit: Visit, typed: Typed) -> Result<Done, Rejected> {
     } else {
         "Saved.".to_owned()
     };
-    Ok(Done::Page(show::page(&visit, name), note))
+    Ok(Done::back(&visit, note))
 }
 
 pub(super) async fn ask_delete(visit: Visit) -> Result<Form, Status> {
-    let title = |name: &str| format!("Delete connector {name}?");
-    let form = about::<v1::DeleteConnectorRequest>(&visit, title, "Delete connector");
-    let (form, connector) = form.await?;
-    let form = form.destructive();
+    let connector = show::get(&visit).await?;
+    let title = format!("Delete connector {}?", connector.name);
+    let form = Form::new::<v1::DeleteConnectorRequest>(&visit, title, "Delete connector")
+        .for_object(&connector.id)
+        .destructive();
     let name = Field::text("name", "The name of the connector").required(true);
     let name = name.hint("Type it to confirm.");
     if connector.user_keys {
@@ -273,5 +270,5 @@ pub(super) async fn delete(visit: Visit, typed: Typed) -> Result<Done, Rejected>
         }
     }
     let note = format!("{remaining} connections remain. Delete the connector again to go on.");
-    Ok(Done::Page(show::page(&visit, name), note))
+    Ok(Done::back(&visit, note))
 }

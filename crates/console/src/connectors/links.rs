@@ -9,7 +9,7 @@ use evermint_proto::v1;
 use evermint_report::page::absolute;
 use tonic::Status;
 
-use super::show::{self, about};
+use super::show;
 use crate::form::{Done, Form, NewSecret, Rejected, Typed};
 use crate::html::field::Field;
 use crate::objects::name_field;
@@ -22,19 +22,18 @@ fn user(visit: &Visit) -> Field {
 }
 
 pub(super) async fn ask_link(visit: Visit) -> Result<Form, Status> {
-    let title = |name: &str| format!("New link for connector {name}");
-    let (form, connector) = about::<v1::CreateLinkRequest>(&visit, title, "Create link").await?;
+    let connector = show::get(&visit).await?;
+    let title = format!("New link for connector {}", connector.name);
+    let form =
+        Form::new::<v1::CreateLinkRequest>(&visit, title, "Create link").for_object(&connector.id);
     let mut form = form.field(user(&visit));
     for open in &connector.tenant_settings {
         let field = Field::text(format!("config.{}", open.name), open.name.as_str());
-        form.fields.push(
-            field
-                .hint(format!(
-                    "{}. Leave empty to keep the user's current value.",
-                    open.description
-                ))
-                .rare(!open.required),
+        let hint = format!(
+            "{}. Leave empty to keep the user's current value.",
+            open.description
         );
+        form.fields.push(field.hint(hint).rare(!open.required));
     }
 
     let scopes = Field::text("scopes", "More scopes")
@@ -81,13 +80,15 @@ pub(super) async fn link(visit: Visit, typed: Typed) -> Result<Done, Rejected> {
         fields: vec![("user", typed.text("user")), ("expires", expires)],
         label: "Link",
         secret: Secret::from(link.url),
-        next: show::page(&visit, name),
+        next: visit.object_page(),
     }))
 }
 
 pub(super) async fn ask_confirm(visit: Visit) -> Result<Form, Status> {
-    let title = |name: &str| format!("Confirm a login for connector {name}");
-    let (form, _) = about::<v1::ConfirmLinkRequest>(&visit, title, "Connect").await?;
+    let connector = show::get(&visit).await?;
+    let title = format!("Confirm a login for connector {}", connector.name);
+    let form =
+        Form::new::<v1::ConfirmLinkRequest>(&visit, title, "Connect").for_object(&connector.id);
     let confirmation = Field::secret("confirmation", "Confirmation").required(true);
     Ok(form
         .about(
@@ -111,5 +112,5 @@ pub(super) async fn confirm(visit: Visit, typed: Typed) -> Result<Done, Rejected
     } else {
         format!("Connected {user}.")
     };
-    Ok(Done::Page(show::page(&visit, name), note))
+    Ok(Done::back(&visit, note))
 }

@@ -2,8 +2,7 @@
 
 mod forms;
 mod links;
-pub(crate) mod problems;
-mod show;
+pub(crate) mod show;
 mod users;
 
 use axum::Router;

@@ -4,11 +4,10 @@
 use axum::response::Response;
 use evermint_proto::v1;
 use evermint_proto::v1::rotate_credential_response::Outcome;
-use evermint_report::connectors::{account, state};
+use evermint_report::connectors::{connection_fields, state};
 use evermint_report::page::Cell;
 use tonic::Status;
 
-use super::show;
 use crate::form::{Done, Form, Rejected, Typed};
 use crate::html::field::Field;
 use crate::html::sheet::{Button, Sheet};
@@ -28,17 +27,11 @@ async fn get(visit: &Visit) -> Result<v1::Connection, Status> {
     Ok(visit.call(request).await?.connection.unwrap_or_default())
 }
 
-/// The link to another page about the same connection.
-fn page(visit: &Visit, path: &str) -> String {
-    let (connector, user) = (visit.param("connector"), visit.param("user"));
-    visit.link(path, &[("connector", connector), ("user", user)])
-}
-
 pub(super) async fn one(visit: Visit) -> Result<Response, Refusal> {
     let connection = get(&visit).await?;
     let back = format!("Connector {}", connection.connector);
     let mut sheet = Sheet::new(visit.live_frame(connection.user.as_str()))
-        .back(show::page(&visit, &connection.connector), back);
+        .back(visit.page_of("connector", &connection.connector), back);
     let state = state(&connection);
     let has_login = !connection.user_key;
 
@@ -46,16 +39,16 @@ pub(super) async fn one(visit: Visit) -> Result<Response, Refusal> {
         v1::Verdict::NeedsReauthorization => Button::main,
         _ => Button::new,
     };
-    let new_link = new_link("New link", page(&visit, "/connector/link"));
+    let new_link = new_link("New link", visit.related("/connector/link"));
     sheet.offer(has_login && visit.may::<v1::CreateLinkRequest>(), new_link);
-    let mint = Button::new("Mint now …", page(&visit, "/connection/rotate"));
+    let mint = Button::new("Mint now …", visit.related("/connection/rotate"));
     sheet.offer(
         has_login && visit.may::<v1::RotateConnectionRequest>(),
         mint,
     );
     let audit = Button::new("Audit trail", link("/audit", &[("q", &connection.id)]));
     sheet.offer(visit.may_audit(), audit);
-    let delete = Button::danger("Delete …", page(&visit, "/connection/delete"));
+    let delete = Button::danger("Delete …", visit.related("/connection/delete"));
     sheet.offer(visit.may::<v1::DeleteConnectionRequest>(), delete);
 
     if !connection.cause.is_empty() {
@@ -63,32 +56,18 @@ pub(super) async fn one(visit: Visit) -> Result<Response, Refusal> {
         sheet.notices.push(cause);
     }
     sheet.state = Some(state);
-
-    let dates = visit.calendar();
-    let when = |at: Option<u64>| at.map(|at| dates.when(at)).unwrap_or_default();
-    sheet.field(
-        "remedy",
-        evermint_report::connectors::remedy(&connection, &visit.target()),
-    );
-    sheet.field("account", account(&connection));
-    sheet.field("scopes", connection.scopes.join(" "));
-    sheet.field("not granted", connection.missing_scopes.join(" "));
-    sheet.field("connected", dates.when(connection.connected_at_ms));
-    sheet.field("last mint", when(connection.last_mint_at_ms));
-    sheet.field("next mint if idle", when(connection.due_at_ms));
-    sheet.field("grant expires", when(connection.login_expires_at_ms));
-    sheet.field("generation", connection.generation.to_string());
-    for (name, value) in &connection.config {
-        sheet.field(name, value.as_str());
-    }
+    sheet.describe(connection_fields(
+        &connection,
+        &visit.target(),
+        &visit.calendar(),
+    ));
     Ok(html(&sheet))
 }
 
 pub(super) async fn ask_rotate(visit: Visit) -> Result<Form, Status> {
     let connection = get(&visit).await?;
     let title = format!("Mint a token for {} now?", connection.user);
-    let back = page(&visit, "/connection");
-    let form = Form::new::<v1::RotateConnectionRequest>(&visit, title, "Mint now", back);
+    let form = Form::new::<v1::RotateConnectionRequest>(&visit, title, "Mint now");
     Ok(form.about("The result shows whether the grant still works."))
 }
 
@@ -106,30 +85,27 @@ pub(super) async fn rotate(visit: Visit, _: Typed) -> Result<Done, Rejected> {
             "The mint is still running. This page updates automatically."
         }
     };
-    Ok(Done::Page(page(&visit, "/connection"), note.to_owned()))
+    Ok(Done::back(&visit, note))
 }
 
 pub(super) async fn ask_delete(visit: Visit) -> Result<Form, Status> {
     let connection = get(&visit).await?;
     let title = format!("Delete the connection of {}?", connection.user);
-    let back = page(&visit, "/connection");
-    let about = "This destroys the user's grant, and revokes it at the issuer if that is possible.";
-    let form = Form::new::<v1::DeleteConnectionRequest>(&visit, title, "Delete connection", back);
 
     // Include the time of the login, so that the form is refused if the user has logged in again
     // since it was shown.
-    let grant = format!("{} {}", connection.id, connection.connected_at_ms);
+    let form = Form::new::<v1::DeleteConnectionRequest>(&visit, title, "Delete connection")
+        .for_object(&format!("{} {}", connection.id, connection.connected_at_ms))
+        .destructive();
     if connection.user_key {
         let about =
             "This deletes the user's key. It stays valid at its service until the user revokes it.";
-        return Ok(form.for_object(&grant).about(about).destructive());
+        return Ok(form.about(about));
     }
+
+    let about = "This destroys the user's grant, and revokes it at the issuer if that is possible.";
     let keep = Field::check("keep_grant", "Leave the grant valid at the issuer");
-    Ok(form
-        .for_object(&grant)
-        .about(about)
-        .field(keep)
-        .destructive())
+    Ok(form.about(about).field(keep))
 }
 
 pub(super) async fn delete(visit: Visit, typed: Typed) -> Result<Done, Rejected> {
@@ -141,15 +117,11 @@ pub(super) async fn delete(visit: Visit, typed: Typed) -> Result<Done, Rejected>
         user: user.to_owned(),
     };
     let answer = visit.call(request).await?;
-    let note = match (answer.revoking, answer.cause.as_str()) {
-        (true, _) => format!("Deleted the connection of {user}. Its revocation is running."),
-        (false, "") => format!("Deleted the connection of {user}."),
-        (false, cause) => {
-            format!(
-                "Deleted the connection of {user}. The grant stays valid at the issuer: \
-             {cause}."
-            )
-        }
-    };
-    Ok(Done::Page(show::page(&visit, connector), note))
+    let mut note = format!("Deleted the connection of {user}.");
+    if answer.revoking {
+        note += " Its revocation is running.";
+    } else if !answer.cause.is_empty() {
+        note += &format!(" The grant stays valid at the issuer: {}.", answer.cause);
+    }
+    Ok(Done::Page(visit.page_of("connector", connector), note))
 }

@@ -2,9 +2,8 @@
 
 mod history;
 mod overview;
-mod pages;
+mod problems;
 mod refresh;
-pub(crate) mod refused_keys;
 mod search;
 
 use axum::Router;

@@ -8,7 +8,6 @@ use tonic::Status;
 
 use crate::form::{Done, Form, Rejected, Typed, duration_text};
 use crate::html::field::Field;
-use crate::objects::history_link;
 use crate::visit::Visit;
 
 /// The values of the choice of a replay policy, with their labels.
@@ -22,8 +21,8 @@ const POLICIES: [(Replay, &str, &str); 3] = [
     (Replay::Safe, "reusable", "Reusable: it keeps working"),
 ];
 
-/// The refresh of the page's credential; `None` for a static one.
-pub(super) async fn status(visit: &Visit) -> Result<Option<v1::RefreshStatus>, Status> {
+/// The status of the page's credential. A static one has no refresh in it.
+pub(super) async fn status(visit: &Visit) -> Result<v1::GetRefreshStatusResponse, Status> {
     if visit.param("key").is_empty() {
         return Err(Status::invalid_argument("the link names no credential"));
     }
@@ -33,62 +32,56 @@ pub(super) async fn status(visit: &Visit) -> Result<Option<v1::RefreshStatus>, S
         credential_key: visit.param("key").to_owned(),
         consistent: false,
     };
-    Ok(visit.call(request).await?.refreshes.into_iter().next())
-}
-
-fn history(visit: &Visit) -> String {
-    history_link(
-        &visit.workspace,
-        visit.param("provider"),
-        visit.param("key"),
-    )
+    visit.call(request).await
 }
 
 pub(super) async fn form(visit: Visit) -> Result<Form, Status> {
     let is_static = || Status::failed_precondition("a static credential has no refresh settings");
-    let status = status(&visit).await?.ok_or_else(is_static)?;
+    let status = status(&visit)
+        .await?
+        .refreshes
+        .pop()
+        .ok_or_else(is_static)?;
     let title = format!(
         "Refresh settings of {}/{}",
         status.provider, status.credential_key
     );
-    let time = |name: &str, label: &str, ms: Option<u64>, hint: &str| {
-        // The API cannot unset a duration, so a field that has a value must keep one.
-        let field = Field::text(name, label).required(ms.is_some());
-        field.value(duration_text(ms)).hint(hint)
-    };
-
-    let has_scopes = !status.scopes.is_empty();
-    let mut form = Form::new::<v1::ConfigureRefreshRequest>(&visit, title, "Save", history(&visit))
-        .for_object(&status.provider_created_at_ms.to_string())
-        .about("The grant and the secrets stay as they are. Write times as 30s, 10m or 1h30m.")
-        .field(time(
+    let durations = [
+        (
             "refresh_before_ms",
             "Refresh before expiry",
             status.refresh_before_ms,
             "How long before its expiry a token is replaced. By default, this depends on the \
              token's lifetime.",
-        ))
-        .field(time(
+        ),
+        (
             "not_before_ms",
             "Keep a token at least",
             status.not_before_ms,
             "For issuers that refuse early refreshes.",
-        ))
-        .field(time(
+        ),
+        (
             "max_lifetime_ms",
             "Maximum token lifetime",
             status.max_lifetime_ms,
             "Applies if the issuer grants a longer lifetime.",
-        ))
-        .field(
-            Field::text("scopes", "Scopes")
-                .value(status.scopes.join(" "))
-                .required(has_scopes)
-                .hint(
-                    "Requested in each mint, separated by spaces. Scopes that a login did not \
-                     grant need a new login.",
-                ),
-        );
+        ),
+    ];
+
+    let mut form = Form::new::<v1::ConfigureRefreshRequest>(&visit, title, "Save")
+        .for_object(&status.provider_created_at_ms.to_string())
+        .about("The grant and the secrets stay as they are. Write times as 30s, 10m or 1h30m.");
+    for (name, label, ms, hint) in durations {
+        // The API cannot unset a duration, so a field that has a value must keep one.
+        let field = Field::text(name, label).required(ms.is_some());
+        form.fields.push(field.value(duration_text(ms)).hint(hint));
+    }
+
+    let scopes = Field::text("scopes", "Scopes").value(status.scopes.join(" "));
+    let hint = "Requested in each mint, separated by spaces. Scopes that a login did not grant \
+                need a new login.";
+    form.fields
+        .push(scopes.required(!status.scopes.is_empty()).hint(hint));
 
     let strategy = status.strategy.parse::<evermint_core::strategy::Strategy>();
     if strategy.is_ok_and(|strategy| strategy.consumes_material()) {
@@ -96,20 +89,14 @@ pub(super) async fn form(visit: Visit) -> Result<Form, Status> {
         let chosen = POLICIES.iter().find(|(kind, ..)| *kind == replay.kind());
         let options = POLICIES.map(|(_, value, label)| (value, label));
         let grace = Some(replay.grace_ms).filter(|ms| *ms > 0);
-        form = form
-            .field(
-                Field::choice(
-                    "replay",
-                    "How the issuer treats a used refresh token",
-                    &options,
-                )
-                .value(chosen.unwrap_or(&POLICIES[0]).1)
-                .hint(
-                    "Check the issuer's documentation. With the wrong choice, a retry can make \
-                     the issuer revoke the grant.",
-                ),
-            )
-            .field(Field::text("replay.grace_ms", "Grace period").value(duration_text(grace)));
+        let label = "How the issuer treats a used refresh token";
+        let hint = "Check the issuer's documentation. With the wrong choice, a retry can make the \
+                    issuer revoke the grant.";
+        let choice = Field::choice("replay", label, &options).hint(hint);
+        form.fields.extend([
+            choice.value(chosen.unwrap_or(&POLICIES[0]).1),
+            Field::text("replay.grace_ms", "Grace period").value(duration_text(grace)),
+        ]);
     }
     Ok(form)
 }
@@ -144,7 +131,7 @@ pub(super) async fn save(visit: Visit, typed: Typed) -> Result<Done, Rejected> {
     }
 
     if request == v1::ConfigureRefreshRequest::default() {
-        return Ok(Done::Page(history(&visit), "Nothing has changed.".into()));
+        return Ok(Done::back(&visit, "Nothing has changed."));
     }
 
     request.workspace = visit.workspace.to_string();
@@ -155,16 +142,13 @@ pub(super) async fn save(visit: Visit, typed: Typed) -> Result<Done, Rejected> {
         Some(state) => changes::saved(state),
         None => "Saved the refresh settings.".to_owned(),
     };
-    Ok(Done::Page(history(&visit), note))
+    Ok(Done::back(&visit, note))
 }
 
 pub(super) async fn ask_rotate(visit: Visit) -> Result<Form, Status> {
-    let title = format!(
-        "Mint {}/{} now?",
-        visit.param("provider"),
-        visit.param("key")
-    );
-    let form = Form::new::<v1::RotateCredentialRequest>(&visit, title, "Mint now", history(&visit));
+    let (provider, key) = (visit.param("provider"), visit.param("key"));
+    let title = format!("Mint {provider}/{key} now?");
+    let form = Form::new::<v1::RotateCredentialRequest>(&visit, title, "Mint now");
     Ok(form.about("All sandboxes get the new token. The old one stays valid until it expires."))
 }
 
@@ -176,5 +160,5 @@ pub(super) async fn rotate(visit: Visit, _: Typed) -> Result<Done, Rejected> {
         ..Default::default()
     };
     visit.call(request).await?;
-    Ok(Done::Page(history(&visit), "Requested a mint.".into()))
+    Ok(Done::back(&visit, "Requested a mint."))
 }

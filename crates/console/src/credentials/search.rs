@@ -2,262 +2,168 @@
 //!
 //! It reads the replica's state directly, so it checks the user's role for each workspace itself.
 
-use std::collections::BTreeMap;
-
 use evermint_core::credential::Credential;
 use evermint_core::id::Workspace;
 use evermint_core::provider::Provider;
 use evermint_core::state::State;
 use evermint_core::time::{UnixMs, millis};
 use evermint_gateway::Caller;
-use evermint_report::page::{Page, Tone};
-use evermint_report::words::verdict_tone;
-use serde::Deserialize;
+use evermint_proto::v1;
+use evermint_report::page::{Cell, Tone};
 
-use super::pages::{CredentialGroup, CredentialRow, LifetimeBar};
-use crate::html::{clock, link};
-use crate::objects::{STATIC, history_link, login_button, state_of};
+use crate::html::field::Field;
+use crate::html::table::{Group, Row, Table};
+use crate::objects::{history_link, login_button, state_of, urgency};
+use crate::visit::{Visit, Workspaces};
 
-/// Credentials on one page.
-const PAGE: usize = 100;
-/// Callers that may use this API method see a credential.
-const READ: &str = "/evermint.v1.Refreshes/GetRefreshStatus";
-
-/// The query of the list.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
-pub(super) struct Filter {
-    /// Words that must occur in the name, the state or the cause.
-    pub(super) q: String,
-    /// The name of a group; empty for all.
-    pub(super) show: String,
-    /// The number of matching credentials before this page.
-    from: usize,
-}
-
-/// Kinds of states in the order of the list.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum StateKind {
-    Problems,
-    Recovering,
-    New,
-    Fresh,
-    Static,
-}
-
-impl StateKind {
-    const ALL: [Self; 5] = [
-        Self::Problems,
-        Self::Recovering,
-        Self::New,
-        Self::Fresh,
-        Self::Static,
-    ];
-
-    fn from_verdict(state: &str) -> Self {
-        match verdict_tone(state) {
-            _ if state == STATIC => Self::Static,
-            Tone::Bad => Self::Problems,
-            Tone::Warn => Self::Recovering,
-            Tone::Plain | Tone::Dim => Self::New,
-            Tone::Good => Self::Fresh,
-        }
-    }
-
-    fn name(self) -> &'static str {
-        match self {
-            Self::Problems => "Problems",
-            Self::Recovering => "Recovering",
-            Self::New => "New",
-            Self::Fresh => "Fresh",
-            Self::Static => "Static",
-        }
-    }
-
-    fn tone(self) -> &'static str {
-        match self {
-            Self::Problems => "bad",
-            Self::Recovering => "warn",
-            Self::Fresh => "good",
-            Self::New | Self::Static => "",
-        }
-    }
-}
-
-/// One page of the matching credentials.
-pub(super) struct SearchResult {
-    pub(super) rows: Vec<CredentialRow>,
-    pub(super) groups: Vec<CredentialGroup>,
-    /// Credentials with a problem among those that the caller may see.
-    pub(super) problems: usize,
-    pub(super) first: usize,
-    pub(super) total: usize,
-    pub(super) previous: Option<String>,
-    pub(super) next: Option<String>,
-}
+/// The groups of credentials, in the order of [`urgency`].
+const GROUPS: [(&str, Tone); 5] = [
+    ("Problems", Tone::Bad),
+    ("Recovering", Tone::Warn),
+    ("New", Tone::Plain),
+    ("Fresh", Tone::Good),
+    ("Static", Tone::Plain),
+];
 
 struct Match<'a> {
-    kind: StateKind,
-    end: Option<UnixMs>,
     provider: &'a Provider,
     credential: &'a Credential,
+    state: Cell,
+    end: Option<UnixMs>,
+    cause: &'a str,
 }
 
-impl Filter {
-    /// Searches the credentials that the caller may see. Takes longer with more credentials.
-    pub(super) fn find(&self, state: &State, now: UnixMs, caller: &Caller) -> SearchResult {
-        let query = self.q.to_lowercase();
-        let words: Vec<&str> = query.split_whitespace().collect();
-        let mut readable: BTreeMap<&Workspace, bool> = BTreeMap::new();
-        let mut counts = BTreeMap::new();
-        let (mut problems, mut matches) = (0, Vec::new());
-        for credential in state.credentials_of_named_providers() {
-            let workspace = &credential.workspace;
-            let may_read = readable.entry(workspace);
-            let may_read = *may_read.or_insert_with(|| caller.may(READ, Some(workspace)));
-            let provider = state.providers.get(&credential.id.provider);
-            let Some(provider) = provider.filter(|provider| may_read && provider.is_plain()) else {
-                continue;
-            };
+/// One page of the credentials that match the search. Takes longer with more credentials.
+pub(super) fn table(visit: &Visit) -> Table {
+    let (state, show) = (visit.view.state(), visit.param("show"));
+    let mut found = readable(&state, visit.view.now(), &visit.caller);
+    found.retain(|found| visit.finds(|| found.text()));
 
-            let shown = state_of(credential, now);
-            let verdict = shown.text();
-            let kind = StateKind::from_verdict(verdict);
-            problems += usize::from(kind == StateKind::Problems);
-            if !words.is_empty() {
-                let (name, key) = (&provider.name, &credential.id.key);
-                let cause = credential
+    let mut groups = vec![Group::new(
+        visit,
+        "All",
+        "",
+        found.len() as u64,
+        Tone::Plain,
+    )];
+    for (n, (name, tone)) in GROUPS.into_iter().enumerate() {
+        let count = found.iter().filter(|m| urgency(&m.state) == n).count();
+        groups.push(Group::new(visit, name, name, count as u64, tone));
+    }
+    found.retain(|found| show.is_empty() || show == GROUPS[urgency(&found.state)].0);
+
+    Table {
+        filters: vec![
+            Field::search(visit.param("q"), "Search name, state or cause"),
+            Field::hidden("show", show),
+        ],
+        groups,
+        empty: match (visit.param("q"), show) {
+            ("", "") => "No credentials yet. They appear when you add a provider.",
+            _ => "No credential matches.",
+        },
+        ..Table::paged(visit, &found, |found| found.row(visit, &state))
+    }
+}
+
+/// The credentials that the caller may see, in the order of the list.
+fn readable<'a>(state: &'a State, now: UnixMs, caller: &Caller) -> Vec<Match<'a>> {
+    let workspaces = Workspaces::for_method::<v1::GetRefreshStatusRequest>(caller);
+    let mut all = Vec::new();
+    for credential in state.credentials_of_named_providers() {
+        if workspaces.contains(&credential.workspace)
+            && let Some(provider) = state.providers.get(&credential.id.provider)
+            && provider.is_plain()
+        {
+            all.push(Match {
+                provider,
+                credential,
+                state: state_of(credential, now),
+                end: credential.value.as_ref().and_then(|value| value.expires_at),
+                cause: credential
                     .refresh
                     .as_ref()
-                    .map_or("", |r| &r.health().cause);
-                let text = format!("{workspace}/{name}/{key} {verdict} {cause}").to_lowercase();
-                if !words.iter().all(|word| text.contains(word)) {
-                    continue;
-                }
-            }
-
-            *counts.entry(kind).or_insert(0) += 1;
-            if self.show.is_empty() || self.show == kind.name() {
-                matches.push(Match {
-                    kind,
-                    end: credential.value.as_ref().and_then(|value| value.expires_at),
-                    provider,
-                    credential,
-                });
-            }
-        }
-
-        matches.sort_by_key(|found| {
-            let end = found.end.map_or(u64::MAX, |end| end.0);
-            (
-                found.kind,
-                end,
-                &found.provider.name,
-                &found.credential.id.key,
-            )
-        });
-
-        let times = clock(now.0);
-        let page = matches.iter().skip(self.from).take(PAGE);
-        let rows: Vec<CredentialRow> = page
-            .map(|found| found.row(state, now, &times, caller))
-            .collect();
-        let end = self.from + rows.len();
-        SearchResult {
-            groups: self.groups(&counts),
-            problems,
-            first: self.from + 1,
-            total: matches.len(),
-            previous: (self.from > 0)
-                .then(|| self.link(&self.show, self.from.saturating_sub(PAGE))),
-            next: (end < matches.len()).then(|| self.link(&self.show, end)),
-            rows,
+                    .map_or("", |r| &r.health().cause),
+            });
         }
     }
 
-    fn groups(&self, counts: &BTreeMap<StateKind, usize>) -> Vec<CredentialGroup> {
-        let all = CredentialGroup {
-            name: "All",
-            link: self.link("", 0),
-            tone: "",
-            is_chosen: self.show.is_empty(),
-            count: counts.values().sum(),
-        };
-        let kinds = StateKind::ALL.into_iter().map(|kind| {
-            let count = counts.get(&kind).copied().unwrap_or(0);
-            CredentialGroup {
-                name: kind.name(),
-                link: self.link(kind.name(), 0),
-                tone: if count > 0 { kind.tone() } else { "" },
-                is_chosen: self.show == kind.name(),
-                count,
-            }
-        });
-        std::iter::once(all).chain(kinds).collect()
-    }
-
-    fn link(&self, show: &str, from: usize) -> String {
-        let from = from.to_string();
-        let all = [("q", self.q.as_str()), ("show", show), ("from", &from)];
-        let given = all
-            .into_iter()
-            .filter(|(_, value)| !["", "0"].contains(value));
-        link("/", &given.collect::<Vec<_>>())
-    }
+    all.sort_by_key(|m| {
+        let end = m.end.unwrap_or(UnixMs(u64::MAX));
+        (
+            urgency(&m.state),
+            end,
+            &m.provider.name,
+            &m.credential.id.key,
+        )
+    });
+    all
 }
 
 impl Match<'_> {
-    fn row(&self, state: &State, now: UnixMs, times: &Page, caller: &Caller) -> CredentialRow {
+    /// What a search is matched against.
+    fn text(&self) -> String {
+        let (
+            Provider {
+                workspace, name, ..
+            },
+            key,
+        ) = (self.provider, &self.credential.id.key);
+        format!(
+            "{workspace}/{name}/{key} {} {}",
+            self.state.text(),
+            self.cause
+        )
+    }
+
+    fn row(&self, visit: &Visit, state: &State) -> Row {
         let (provider, credential) = (self.provider, self.credential);
-        let when = |at: Option<UnixMs>| at.map_or_else(String::new, |at| times.when(at.0));
+        let (workspace, key) = (&provider.workspace, credential.id.key.as_str());
+        let mut name = format!("{}/{key}", provider.name);
+        if *workspace != Workspace::default_workspace() {
+            name = format!("{workspace}/{name}");
+        }
+
+        let (now, dates) = (visit.view.now(), visit.calendar());
+        let when = |at: Option<UnixMs>| dates.when_any(at.map(|at| state.date(at).0));
         let refresh = credential.refresh.as_ref();
         let owner = refresh.and_then(|_| state.shards.get(&credential.shard));
-        let due = credential.due().map(|(at, _)| at.max(now));
-        let is_default = provider.workspace == Workspace::default_workspace();
-        CredentialRow {
-            id: credential.id.to_string(),
-            link: history_link(
-                &provider.workspace,
-                provider.name.as_str(),
-                credential.id.key.as_str(),
-            ),
-            workspace: if is_default {
-                String::new()
-            } else {
-                provider.workspace.to_string()
-            },
-            provider: provider.name.to_string(),
-            key: credential.id.key.to_string(),
-            state: state_of(credential, now),
-            cause: refresh.map_or_else(String::new, |refresh| refresh.health().cause.clone()),
-            expires: when(self.end),
-            lifetime_bar: lifetime_bar(credential, now),
-            last_mint: when(refresh.and_then(|refresh| refresh.last_mint_at)),
-            next_mint: match credential.ticket() {
-                Some(_) => "running".to_owned(),
-                None => when(due),
-            },
-            owner: owner.map_or_else(String::new, |owner| owner.replica.to_string()),
-            login: login_button(caller, provider, credential, now).filter(|b| b.class == "main"),
+        let next_mint = match credential.ticket() {
+            Some(_) => "running".into(),
+            None => when(credential.due().map(|(at, _)| at.max(now))),
+        };
+        let cells = vec![
+            ("CREDENTIAL", name.into()),
+            ("STATE", self.state.clone()),
+            ("EXPIRES", when(self.end)),
+            ("LAST MINT", when(refresh.and_then(|r| r.last_mint_at))),
+            ("NEXT MINT", next_mint),
+            ("REPLICA", owner.map(|owner| owner.replica.0).into()),
+        ];
+
+        let link = history_link(workspace.as_str(), provider.name.as_str(), key);
+        let login = login_button(visit, provider, credential).filter(|b| b.class == "main");
+        Row {
+            buttons: Vec::from_iter(login),
+            lifetime: lifetime(credential, now),
+            ..Row::new(cells, link).detail(self.cause)
         }
     }
 }
 
-/// Returns the remaining lifetime of a minted token, if it expires.
-fn lifetime_bar(credential: &Credential, now: UnixMs) -> Option<LifetimeBar> {
+/// See [`Row::lifetime`]. Only a minted token that expires has one.
+fn lifetime(credential: &Credential, now: UnixMs) -> Option<(u64, Option<u64>)> {
     credential.refresh.as_ref()?;
     let value = credential.value.as_ref()?;
     let end = value.expires_at?;
     let lifetime = millis(end.since(value.issued_at)).max(1);
     let left = |at: UnixMs| (millis(end.since(at)) * 100 / lifetime).min(100);
-    Some(LifetimeBar {
-        left: left(now),
-        due: credential.due().map(|(due, _)| left(due)),
-    })
+    Some((left(now), credential.due().map(|(due, _)| left(due))))
 }
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
     use std::sync::Arc;
 
     use evermint_core::credential::{Phase, Value};
@@ -321,8 +227,8 @@ mod tests {
         state.set_credential(&id, Some(Arc::new(credential)));
     }
 
-    fn names(found: &SearchResult) -> Vec<&str> {
-        found.rows.iter().map(|row| row.provider.as_str()).collect()
+    fn names<'a>(found: &[Match<'a>]) -> Vec<&'a str> {
+        found.iter().map(|m| m.provider.name.as_str()).collect()
     }
 
     #[test]
@@ -332,9 +238,11 @@ mod tests {
         add(&mut state, 2, "default", "later", Some(90_000));
         add(&mut state, 3, "team-a", "sooner", Some(60_000));
         add(&mut state, 4, "team-a", "expired", Some(-1));
-        let all = Filter::default().find(&state, NOW, &Caller::Anyone);
+        let all = readable(&state, NOW, &Caller::Anyone);
         assert_eq!(names(&all), ["expired", "sooner", "later", "endless"]);
-        assert_eq!((all.problems, all.total), (1, 4));
+        let groups = Vec::from_iter(all.iter().map(|m| GROUPS[urgency(&m.state)].0));
+        assert_eq!(groups, ["Problems", "Static", "Static", "Static"]);
+        assert_eq!(all[0].text().trim(), "team-a/expired/KEY expired");
 
         let mut roles = Roles::default();
         roles.add(CallerRole::Reader, Some("default".parse().unwrap()));
@@ -348,27 +256,6 @@ mod tests {
             admin_token: None,
             person: None,
         }));
-        let own = Filter::default().find(&state, NOW, &reader);
-        assert_eq!(names(&own), ["later", "endless"]);
-        assert_eq!((own.problems, own.total), (0, 2));
-        let counts: Vec<usize> = own.groups.iter().map(|group| group.count).collect();
-        assert_eq!(counts, [2, 0, 0, 0, 0, 2]);
-
-        for (query, found) in [
-            ("TEAM-A key", 2),
-            ("expired", 1),
-            ("late static", 1),
-            ("nobody", 0),
-        ] {
-            let filter = Filter {
-                q: query.to_owned(),
-                ..Filter::default()
-            };
-            assert_eq!(
-                filter.find(&state, NOW, &Caller::Anyone).total,
-                found,
-                "{query}"
-            );
-        }
+        assert_eq!(names(&readable(&state, NOW, &reader)), ["later", "endless"]);
     }
 }

@@ -4,9 +4,9 @@
 //! other sends its submitted values, a `Typed`, to the API.
 //!
 //! A form that fails is shown again with its values, but without its secrets. One that succeeds
-//! redirects to a page, so that a reload repeats nothing. If the session has expired, the values
-//! are kept as a *draft* while the user signs in again. A form about an existing object carries a
-//! *basis*, a digest of what the user saw, and is refused if the object has changed since.
+//! redirects to a page, so that a reload repeats nothing. While the user signs in again, or logs in
+//! at an issuer, the values are kept as a *draft*. A form about an existing object carries a
+//! *basis*, digests of what the user saw, and is refused if the object has changed since.
 
 mod page;
 mod typed;
@@ -15,8 +15,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use askama::Template;
-use axum::extract::{Request, State};
-use axum::http::StatusCode;
+use axum::body::{Body, Bytes};
+use axum::extract::State;
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse as _, Redirect, Response};
 use axum::routing::{MethodRouter, get};
 use evermint_report::page::{Cell, Tone};
@@ -31,8 +33,8 @@ use crate::html::sheet::Sheet;
 use crate::html::{Frame, html, link, onward};
 use crate::site::Site;
 use crate::site::expiring::new_id;
-pub(crate) use crate::site::memory::NewSecret;
-use crate::site::memory::Outcome;
+use crate::site::memory::{DRAFT_KEPT, Outcome};
+pub(crate) use crate::site::memory::{Draft, NewSecret};
 use crate::visit::{Refusal, Visit, http_status};
 
 /// The path of the page with a new secret.
@@ -40,6 +42,8 @@ pub(crate) const SECRET: &str = "/secret";
 
 /// Maximum size of a form, in bytes.
 const BODY_MAX: usize = 256 * 1024;
+/// The same for a browser whose session is unknown, as after a restart. Anybody can pose as one.
+const SIGNED_OUT_BODY_MAX: usize = 16 * 1024;
 /// Time in which a form has to arrive.
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -51,6 +55,13 @@ pub(crate) enum Done {
     Secret(NewSecret),
     /// Sends the browser to this URL of another site.
     Leave(String),
+}
+
+impl Done {
+    /// Shows the page of the form's object with a note.
+    pub(crate) fn back(visit: &Visit, note: impl Into<String>) -> Self {
+        Self::Page(visit.object_page(), note.into())
+    }
 }
 
 /// Adds the warnings of an answer to the note about it.
@@ -85,51 +96,96 @@ where
 
 fn handlers(action: Arc<Action>) -> MethodRouter<Site> {
     let shown = Arc::clone(&action);
-    get(move |visit: Visit| show(shown, visit))
-        .post(move |State(site): State<Site>, request: Request| submit(action, site, request))
+    get(move |visit, headers| show(shown, visit, headers))
+        .post(move |State(site), request, body| submit(action, site, request, body))
 }
 
-async fn show(action: Arc<Action>, visit: Visit) -> Result<Response, Refusal> {
+async fn show(action: Arc<Action>, visit: Visit, headers: HeaderMap) -> Result<Response, Refusal> {
     let mut form = (action.form)(visit.clone()).await?.with_basis();
     if !form.is_allowed {
         let workspace = &visit.workspace;
         let problem = format!("your roles do not allow this in workspace {workspace}");
         return Err(Status::permission_denied(problem).into());
     }
-    if let Some(draft) = visit.site.forms.drafts.remove(visit.param("draft")) {
-        form.fill(&draft);
-        form.basis = draft.get("basis").cloned().unwrap_or_default();
-        form.problem =
-            "your session had expired, so nothing was changed; send the form again".into();
+
+    let (site, id) = (&visit.site, visit.param("draft"));
+    if site.scheme.cookie(&headers, &draft_cookie(id)).is_some()
+        && let Some(draft) = site.forms.drafts.remove(id)
+    {
+        let typed = Typed::parse(draft.values.as_bytes());
+        form.fill(&typed);
+        form.basis = typed.text("basis");
+        form.problem = draft.problem;
     }
     Ok(html(&form))
 }
 
-async fn submit(action: Arc<Action>, site: Site, request: Request) -> Result<Response, Refusal> {
-    let (request, body) = request.into_parts();
+/// The name of the cookie that ties a draft to its browser. Without it, a link could present
+/// somebody else's values as the user's own.
+fn draft_cookie(id: &str) -> String {
+    format!("evermint-draft-{id}")
+}
+
+/// Stores a draft, and sends the browser to the page that `next` returns for the URL of its form.
+pub(crate) fn resume(
+    site: &Site,
+    owner: String,
+    draft: Draft,
+    next: impl FnOnce(String) -> String,
+) -> Response {
+    let page = draft.page.clone();
+    let id = site.forms.drafts.add(owner, draft);
+    let cookie = site
+        .scheme
+        .set_cookie(&draft_cookie(&id), "1", Some(DRAFT_KEPT));
+    let next = next(link(&page, &[("draft", &id)]));
+    ([(header::SET_COOKIE, cookie)], onward(&next)).into_response()
+}
+
+async fn read(body: Body, max: usize) -> Result<Bytes, Status> {
+    let body = tokio::time::timeout(BODY_TIMEOUT, axum::body::to_bytes(body, max)).await;
+    let problem = || {
+        Status::invalid_argument(format!(
+            "the form is larger than {} KiB, or did not arrive in time",
+            max / 1024
+        ))
+    };
+    body.ok().and_then(Result::ok).ok_or_else(problem)
+}
+
+async fn submit(
+    action: Arc<Action>,
+    site: Site,
+    request: Parts,
+    body: Body,
+) -> Result<Response, Refusal> {
     let visit = match Visit::new(&request, &site).await {
-        // The body is read only if the browser has a session, even one whose token has expired.
-        // Anonymous requests cannot make the replica store anything.
-        Err(Refusal::Login(login)) if site.sessions.login(&request.headers).is_some() => Err(login),
-        visit => Ok(visit?),
-    };
-
-    let body = tokio::time::timeout(BODY_TIMEOUT, axum::body::to_bytes(body, BODY_MAX)).await;
-    let Ok(Ok(body)) = body else {
-        let problem = "the form is larger than 256 KiB, or did not arrive in time";
-        return Err(Status::invalid_argument(problem).into());
-    };
-    let typed = Typed::parse(&body);
-
-    let visit = match visit {
-        Ok(visit) => visit,
-        Err((login, form)) => {
-            let session = site.sessions.id(&request.headers).unwrap_or_default();
-            let draft = site.forms.drafts.add(session, typed.without_secrets());
-            let form = link(&form, &[("draft", &draft)]);
-            return Ok(onward(&link(login, &[("to", &form)])));
+        Err(Refusal::Login(login, page))
+            if let Some(session) = site.sessions.id(&request.headers) =>
+        {
+            // Unknown sessions share one owner, so that their drafts displace no others.
+            let (owner, max) = match site.sessions.login(&request.headers) {
+                Some(_) => (session, BODY_MAX),
+                None => (String::new(), SIGNED_OUT_BODY_MAX),
+            };
+            let Ok(body) = read(body, max).await else {
+                return Err(Refusal::Login(login, page));
+            };
+            let draft = Draft {
+                page,
+                values: Typed::parse(&body).without_secrets(),
+                problem: "your session had expired, so nothing was changed; send the form again"
+                    .into(),
+            };
+            return Ok(resume(&site, owner, draft, |form| {
+                link(login, &[("to", &form)])
+            }));
         }
+        visit => visit?,
     };
+
+    let body = read(body, BODY_MAX).await?;
+    let typed = Typed::parse(&body);
 
     // The hidden field `form` identifies one rendering of the form. Without it, the request is
     // never treated as a repetition.
@@ -201,18 +257,18 @@ async fn run(action: &Action, mut visit: Visit, typed: &Typed) -> Result<Done, R
 
     // This button only loads the choices of the typed workspace, such as its providers.
     if typed.is_on("switch") {
-        form.fill(&typed.without_secrets());
+        form.fill(typed);
         return Err(html(&form));
     }
 
     let values = typed.restricted_to(&form.fields);
     let mut required = form.fields.iter().filter(|field| field.is_required);
-    let result = if let Some(field) = required.find(|field| !values.is_on(&field.name)) {
-        Err(Rejected::field(&field.name, "must not be empty"))
-    } else if typed.get("basis") != form.basis {
-        let problem = "somebody has changed or replaced this since the form was shown, so nothing was changed; \
-                       send the form again to apply it anyway";
+    let result = if typed.get("basis") != form.basis {
+        let problem = "somebody has changed or replaced this since the form was shown, so nothing \
+                       was changed; check the form, and send it again";
         Err(Status::aborted(problem).into())
+    } else if let Some(field) = required.find(|field| !values.is_on(&field.name)) {
+        Err(Rejected::field(&field.name, "must not be empty"))
     } else {
         // The API checks the role, and records its refusal.
         (action.run)(visit.clone(), values).await
@@ -228,7 +284,7 @@ fn rejection(mut form: Form, visit: &Visit, typed: &Typed, mut rejected: Rejecte
     }
 
     let code = http_status(rejected.code);
-    form.fill(&typed.without_secrets());
+    form.fill(typed);
     form.reject(rejected);
     (code, html(&form)).into_response()
 }

@@ -1,16 +1,14 @@
 //! `Form`: the description of a form, which is also the data for its template.
 
-use std::collections::BTreeMap;
-
 use askama::Template;
 use evermint_core::cluster_ca::sha256;
 use evermint_core::field::FieldError;
 use evermint_proto::Method;
 
-use super::typed::Rejected;
-use crate::html::Frame;
+use super::typed::{Rejected, Typed};
 use crate::html::field::{Field, Kind};
-use crate::html::sheet::Group;
+use crate::html::table::Group;
+use crate::html::{Class as _, Frame};
 use crate::visit::Visit;
 
 #[derive(Template)]
@@ -35,23 +33,22 @@ pub(crate) struct Form {
     pub(super) is_allowed: bool,
     /// The id of the object that it changes.
     object: Option<String>,
-    /// A digest of the object's id and of the fields' initial values, to detect a concurrent
-    /// change. Empty without an object.
+    /// Digests of the object's id and of each field's initial value, to detect a concurrent change.
+    /// Empty without an object.
     pub(super) basis: String,
 }
 
 impl Form {
-    /// A form that sends the request `M` with the button `submit`.
+    /// A form about the object of the page, which sends the request `M` with the button `submit`.
     pub(crate) fn new<M: Method>(
         visit: &Visit,
         title: impl Into<String>,
         submit: &'static str,
-        back: impl Into<String>,
     ) -> Self {
         Self {
             frame: visit.frame(title),
             action: visit.with(&[]),
-            back: back.into(),
+            back: visit.object_page(),
             about: Vec::new(),
             has_workspace: false,
             groups: Vec::new(),
@@ -63,6 +60,12 @@ impl Form {
             object: None,
             basis: String::new(),
         }
+    }
+
+    /// Sets the page to which "Cancel" leads.
+    pub(crate) fn back(mut self, page: impl Into<String>) -> Self {
+        self.back = page.into();
+        self
     }
 
     pub(crate) fn about(mut self, paragraph: impl Into<String>) -> Self {
@@ -101,16 +104,26 @@ impl Form {
     /// Computes `basis` from the object and the current values of the fields.
     pub(super) fn with_basis(mut self) -> Self {
         if let Some(id) = &self.object {
-            let values: Vec<&str> = self.fields.iter().map(|f| f.value.as_str()).collect();
-            self.basis = digest(&[id.as_bytes(), values.join("\0").as_bytes()]);
+            let marks = self.fields.iter().map(|f| mark(&f.name, &f.value));
+            self.basis = marks.chain([mark("", id)]).collect::<Vec<_>>().join(" ");
         }
         self
     }
 
-    /// Shows these values in place of the initial ones.
-    pub(super) fn fill(&mut self, values: &BTreeMap<String, String>) {
+    /// Shows the typed values in place of the initial ones, except for secrets. A field that
+    /// somebody else has changed keeps its stored value, so that sending the form again does not
+    /// undo that change.
+    pub(super) fn fill(&mut self, typed: &Typed) {
         for field in self.fields.iter_mut().filter(|field| !field.is_secret()) {
-            field.value = values.get(&field.name).cloned().unwrap_or_default();
+            if self.object.is_none()
+                || typed
+                    .get("basis")
+                    .contains(&mark(&field.name, &field.value))
+            {
+                field.value = typed.text(&field.name);
+            } else {
+                field.problem = "Somebody has changed this. It shows the new value.".to_owned();
+            }
         }
     }
 
@@ -118,14 +131,19 @@ impl Form {
     pub(super) fn reject(&mut self, rejected: Rejected) {
         let mut problems = Vec::new();
         for error in &rejected.fields {
-            let Some(field) = self.fields.iter_mut().find(|field| is_about(error, field)) else {
+            let exact = self.fields.iter().position(|f| f.name == error.field);
+            let found = exact.or_else(|| self.fields.iter().position(|f| is_about(error, f)));
+            let Some(field) = found.map(|n| &mut self.fields[n]) else {
                 problems.push(error.to_string());
                 continue;
             };
             if error.is_misplaced_secret {
                 field.value.clear();
             }
-            field.problem = format!("{} {}", field.label, error.problem);
+            field.problem = match index(&error.field) {
+                Some(n) => format!("{}: entry {} {}", field.label, n + 1, error.problem),
+                None => format!("{} {}", field.label, error.problem),
+            };
             problems.push(field.problem.clone());
         }
         self.problem = if problems.is_empty() {
@@ -144,19 +162,22 @@ impl Form {
     }
 }
 
-/// Whether an error such as one of `name`, `scopes[1]` or `material["client_id"]` is about this
-/// field.
+/// Whether an error such as one of `rules[1]` or `material["client_id"]` is about this field, whose
+/// name may have a prefix, as in `attachment.rules`.
 fn is_about(error: &FieldError, field: &Field) -> bool {
-    let whole = error.field.as_str();
-    let key = whole.split('"').nth(1);
-    field.name == whole
-        || whole.split('[').next() == Some(field.name.as_str())
-        || key.is_some_and(|key| {
-            field
-                .name
-                .split_once('.')
-                .is_some_and(|(_, own)| own == key)
-        })
+    let own = field.name.split_once('.').map(|(_, own)| own);
+    let (list, key) = (error.field.split('[').next(), error.field.split('"').nth(1));
+    list == Some(&field.name) || (own.is_some() && (own == list || own == key))
+}
+
+/// The index in a name such as `rules[1]`.
+fn index(name: &str) -> Option<usize> {
+    name.strip_suffix(']')?.rsplit('[').next()?.parse().ok()
+}
+
+/// The part of a basis that stands for one value.
+fn mark(name: &str, value: &str) -> String {
+    digest(&[name.as_bytes(), value.as_bytes()])[..32].to_owned()
 }
 
 /// SHA-256 of several texts, in hex.

@@ -74,10 +74,15 @@ impl Typed {
         }
     }
 
-    pub(super) fn without_secrets(&self) -> BTreeMap<String, String> {
-        let mut values = self.values.clone();
-        values.retain(|name, _| !name.starts_with(SECRET));
-        values
+    /// The values that are not secret, as [`parse`](Self::parse) reads them.
+    pub(crate) fn without_secrets(&self) -> String {
+        let public = self
+            .values
+            .iter()
+            .filter(|(name, _)| !name.starts_with(SECRET));
+        url::form_urlencoded::Serializer::new(String::new())
+            .extend_pairs(public)
+            .finish()
     }
 
     pub(crate) fn get(&self, name: &str) -> &str {
@@ -94,6 +99,11 @@ impl Typed {
 
     pub(crate) fn is_changed(&self, name: &str) -> bool {
         self.values.get(name) != self.initial.get(name)
+    }
+
+    /// The value of a field, if it was changed.
+    pub(crate) fn new_text(&self, name: &str) -> Option<String> {
+        self.is_changed(name).then(|| self.text(name))
     }
 
     /// Values that are separated by white space or commas.

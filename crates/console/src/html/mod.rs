@@ -3,12 +3,12 @@
 
 pub(crate) mod field;
 pub(crate) mod sheet;
+pub(crate) mod table;
 
 use askama::Template;
 use axum::http::{HeaderName, StatusCode};
 use axum::response::{Html, IntoResponse as _, Response};
-use evermint_core::id::Workspace;
-use evermint_report::page::{Cell, Page, Style, Tone};
+use evermint_report::page::Tone;
 
 use crate::site::expiring::new_id;
 
@@ -77,9 +77,9 @@ pub(crate) trait Class {
     fn class(&self) -> &'static str;
 }
 
-impl Class for Cell {
+impl Class for Tone {
     fn class(&self) -> &'static str {
-        match self.tone() {
+        match self {
             Tone::Plain | Tone::Dim => "",
             Tone::Good => "good",
             Tone::Warn => "warn",
@@ -113,15 +113,6 @@ pub(crate) fn onward(url: &str) -> Response {
     (refresh, html(&Onward { frame, url })).into_response()
 }
 
-/// Formats times relative to `now_ms`.
-pub(crate) fn clock(now_ms: u64) -> Page {
-    let style = Style {
-        width: None,
-        color: false,
-    };
-    Page::new(style, now_ms)
-}
-
 pub(crate) fn link(path: &str, query: &[(&str, &str)]) -> String {
     let mut text = url::form_urlencoded::Serializer::new(String::new());
     let query = text.extend_pairs(query).finish();
@@ -133,6 +124,6 @@ pub(crate) fn link(path: &str, query: &[(&str, &str)]) -> String {
 }
 
 /// The link to a page about a workspace.
-pub(crate) fn link_in(workspace: &Workspace, path: &str, query: &[(&str, &str)]) -> String {
-    link(&link(path, &[("workspace", workspace.as_str())]), query)
+pub(crate) fn link_in(workspace: &str, path: &str, query: &[(&str, &str)]) -> String {
+    link(&link(path, &[("workspace", workspace)]), query)
 }

@@ -28,9 +28,3 @@ pub(crate) fn read(typed: &Typed) -> Result<Option<v1::IdentityLogin>, Rejected>
     };
     Ok(Some(login).filter(|login| *login != v1::IdentityLogin::default()))
 }
-
-pub(crate) fn text(login: &v1::IdentityLogin) -> String {
-    let claims = login.claims.iter().map(|(k, v)| format!("{k}={v}"));
-    let claims = claims.collect::<Vec<_>>().join(", ");
-    format!("identity token of {}: {claims}", login.issuer)
-}

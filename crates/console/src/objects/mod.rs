@@ -1,18 +1,17 @@
 //! Links, states and form fields that the pages of several kinds of objects share.
 
 pub(crate) mod identity;
-pub(crate) mod list;
 pub(crate) mod profiles;
 
-use evermint_core::credential::Credential;
-use evermint_core::id::{ProviderId, Workspace};
+use evermint_core::credential::{Credential, Verdict};
+use evermint_core::id::{CredentialId, CredentialKey};
 use evermint_core::provider::Provider;
 use evermint_core::state::State;
 use evermint_core::strategy::Strategy;
 use evermint_core::time::UnixMs;
-use evermint_gateway::Caller;
 use evermint_proto::{Method as _, v1};
-use evermint_report::page::Cell;
+use evermint_report::findings::credentials::is_problem;
+use evermint_report::page::{Cell, Tone};
 use evermint_report::words::verdict_cell;
 
 use crate::html::field::{Field, Kind};
@@ -28,17 +27,34 @@ const BOXES_MAX: usize = 30;
 
 /// The state of a credential in one word.
 pub(crate) fn state_of(credential: &Credential, now: UnixMs) -> Cell {
-    let is_live = credential
-        .value
-        .as_ref()
-        .is_some_and(|v| !v.is_expired(now));
-    match credential.refresh {
-        None if is_live => STATIC.into(),
-        _ => verdict_cell(credential.verdict(now).as_str()),
+    let verdict = credential.verdict(now);
+    match &credential.refresh {
+        None if verdict == Verdict::Fresh => STATIC.into(),
+        Some(refresh)
+            if is_problem(
+                verdict.as_str(),
+                refresh.failures(),
+                credential.value.is_some(),
+            ) =>
+        {
+            Cell::new(verdict.as_str(), Tone::Bad)
+        }
+        _ => verdict_cell(verdict.as_str()),
     }
 }
 
-pub(crate) fn history_link(workspace: &Workspace, provider: &str, key: &str) -> String {
+/// The position of a state in lists, the most urgent first.
+pub(crate) fn urgency(state: &Cell) -> usize {
+    match state.tone() {
+        Tone::Bad => 0,
+        Tone::Warn => 1,
+        Tone::Plain | Tone::Dim if state.text() != STATIC => 2,
+        Tone::Good => 3,
+        Tone::Plain | Tone::Dim => 4,
+    }
+}
+
+pub(crate) fn history_link(workspace: &str, provider: &str, key: &str) -> String {
     link_in(
         workspace,
         "/credential",
@@ -46,50 +62,47 @@ pub(crate) fn history_link(workspace: &Workspace, provider: &str, key: &str) -> 
     )
 }
 
-/// The name of a credential and the link to its page; `None` if its provider is deleted.
-pub(crate) fn subject(state: &State, id: ProviderId, key: &str) -> Option<(String, String)> {
-    let provider = state.providers.get(&id)?;
-    if let Some(user) = provider.user() {
-        let query = [
-            ("connector", provider.name.as_str()),
-            ("user", user.as_str()),
-        ];
-        let link = link_in(&provider.workspace, "/connection", &query);
-        return Some((format!("{} of {}", provider.name, user.as_str()), link));
-    }
-    if !provider.is_plain() {
-        let query = [("connector", provider.name.as_str())];
-        let link = link_in(&provider.workspace, "/connector", &query);
-        return Some((provider.name.to_string(), link));
-    }
-    let link = history_link(&provider.workspace, provider.name.as_str(), key);
-    Some((format!("{}/{key}", provider.name), link))
+/// The credential `key` of the provider that the URL names. Check the user's role first.
+pub(crate) fn stored<'s>(
+    visit: &Visit,
+    state: &'s State,
+    key: &str,
+) -> Option<(&'s Provider, &'s Credential)> {
+    let name = visit.param("provider").parse().ok()?;
+    let provider = state.provider_named(&visit.workspace, &name)?;
+    let id = CredentialId {
+        provider: provider.id,
+        key: CredentialKey::or_derived(key).ok()?,
+    };
+    Some((provider, state.credentials.get(&id)?))
 }
 
 pub(crate) fn add_provider_button(visit: &Visit) -> Option<Button> {
-    let workspace = visit.workspace_for::<v1::CreateProviderRequest>()?;
-    let catalogue = link_in(&workspace, "/provider/catalogue", &[]);
+    let catalogue = visit.link_for::<v1::CreateProviderRequest>("/provider/catalogue")?;
     Some(Button::main("Add a provider", catalogue))
 }
 
 /// The button for a new login, if the credential comes from one and the caller may start it. It is
 /// highlighted if the issuer refuses the grant.
 pub(crate) fn login_button(
-    caller: &Caller,
+    visit: &Visit,
     provider: &Provider,
     credential: &Credential,
-    now: UnixMs,
 ) -> Option<Button> {
     let has_login = credential.refresh.as_ref()?.config.strategy == Strategy::OAuth2RefreshToken;
     let (workspace, key) = (&provider.workspace, &credential.id.key);
-    let may = caller.may(v1::CreateProviderLinkRequest::PATH, Some(workspace));
+    let may = visit
+        .caller
+        .may(v1::CreateProviderLinkRequest::PATH, Some(workspace));
     let query = [("provider", provider.name.as_str()), ("key", key.as_str())];
-    let link = link_in(workspace, "/provider/login", &query);
-    let button = match credential.verdict(now).as_str() {
-        "needs-reauthorization" => Button::main("Log in again", link),
+    let link = link_in(workspace.as_str(), "/provider/login", &query);
+
+    let mut button = match credential.verdict(visit.view.now()) {
+        Verdict::NeedsReauthorization => Button::main("Log in again", link),
         _ => Button::new("Log in again", link),
     };
-    (has_login && may && !key.is_derived()).then(|| button.at_once())
+    button.is_post = true;
+    (has_login && may && !key.is_derived()).then_some(button)
 }
 
 /// The names of those providers and connectors of the page's workspace that `wanted` accepts, in
@@ -129,10 +142,4 @@ pub(crate) fn name_field(name: &str, label: &str, names: Vec<String>) -> Field {
 pub(crate) fn new_name() -> Field {
     let hint = "Letters, digits, '-', '_' and '.'.";
     Field::text("name", "Name").required(true).hint(hint)
-}
-
-/// Pairs in one line.
-pub(crate) fn pairs_line<'a>(pairs: impl IntoIterator<Item = (&'a String, &'a String)>) -> String {
-    let pairs = pairs.into_iter().map(|(k, v)| format!("{k}={v}"));
-    pairs.collect::<Vec<_>>().join(", ")
 }

@@ -10,12 +10,13 @@ use evermint_core::profile::{Category, Format, MaterialSpec, Profile, RefreshSpe
 use evermint_core::spent::REFRESH_TOKEN;
 use evermint_core::strategy::Strategy;
 use evermint_proto::v1;
+use evermint_report::page::Tone;
+use evermint_report::words::text_or;
 use tonic::Status;
 
-use super::list::Words;
 use crate::form::Typed;
 use crate::html::field::{Field, Kind};
-use crate::html::sheet::{Group, Row, Table};
+use crate::html::table::{Group, Row, Table};
 use crate::visit::Visit;
 
 /// The setting with the login page, for profiles without one.
@@ -51,13 +52,13 @@ pub(crate) fn catalogue(
 ) -> Result<Table, Status> {
     require_reader(visit)?;
     let entries = evermint_profiles::catalog().list(&visit.view.state(), Some(&visit.workspace));
-    let (words, mut seen) = (Words::from_query(visit), BTreeSet::new());
+    let mut seen = BTreeSet::new();
     let mut profiles: Vec<&Profile> = entries.iter().map(CatalogEntry::profile).collect();
     profiles.retain(|p| {
         let aliases = p.aliases.iter().map(|alias| alias.as_str());
         let aliases = aliases.collect::<Vec<_>>().join(" ");
         let text = || format!("{} {aliases} {} {}", p.id, p.display_name, p.description);
-        seen.insert(p.id.clone()) && wanted(p) && words.are_in(text)
+        seen.insert(p.id.clone()) && wanted(p) && visit.finds(text)
     });
     profiles.sort_by_key(|p| title(p).to_lowercase());
 
@@ -65,17 +66,16 @@ pub(crate) fn catalogue(
     let is_in = |p: &Profile, group: &str| group.is_empty() || p.category.as_str() == group;
     let names = Category::ALL.into_iter().skip(1).chain([Category::Other]);
     let groups = std::iter::once("").chain(names.map(Category::as_str));
-    let groups = groups.map(|name| Group {
-        name: if name.is_empty() { "all" } else { name }.replace('-', " "),
-        link: visit.with(&[("show", name)]),
-        tone: "",
-        is_chosen: chosen == name,
-        count: Some(profiles.iter().filter(|p| is_in(p, name)).count()),
+    let groups = groups.map(|value| {
+        let name = text_or(value, "all").replace('-', " ");
+        let count = profiles.iter().filter(|p| is_in(p, value)).count();
+        Group::new(visit, &name, value, count as u64, Tone::Plain)
     });
 
     let rows = profiles.iter().filter(|p| is_in(p, chosen)).map(|p| {
         let link = visit.link(form, &[("type", p.id.as_str())]);
-        Row::new(title(p), link, vec![p.id.as_str().into()]).detail(p.description.as_str())
+        let cells = vec![("SERVICE", title(p).into()), ("TYPE", p.id.as_str().into())];
+        Row::new(cells, link).detail(p.description.as_str())
     });
 
     Ok(Table {
@@ -87,7 +87,6 @@ pub(crate) fn catalogue(
         groups: groups
             .filter(|g| g.is_chosen || g.count > Some(0))
             .collect(),
-        columns: &["Service", "Type"],
         rows: rows.collect(),
         empty: "No service matches. The type generic-oauth2 works with any OAuth 2.0 issuer.",
         ..Table::default()
@@ -95,7 +94,7 @@ pub(crate) fn catalogue(
 }
 
 pub(crate) fn title(profile: &Profile) -> &str {
-    evermint_report::words::text_or(&profile.display_name, profile.id.as_str())
+    text_or(&profile.display_name, profile.id.as_str())
 }
 
 /// Whether a user can log in for this way of minting.

@@ -1,7 +1,4 @@
 //! The forms that change and delete a provider.
-//!
-//! Each form has two functions: one describes it, and the next one sends its values to the API (see
-//! `crate::form`).
 
 use evermint_core::change::ChangeState;
 use evermint_core::identity::Identity;
@@ -16,23 +13,13 @@ use crate::html::field::{Field, Kind};
 use crate::objects::profiles;
 use crate::visit::Visit;
 
-async fn refreshes(visit: &Visit) -> Result<Vec<v1::RefreshStatus>, Status> {
-    let request = v1::GetRefreshStatusRequest {
-        workspace: visit.workspace.to_string(),
-        provider: visit.param("provider").to_owned(),
-        ..Default::default()
-    };
-    Ok(visit.call(request).await?.refreshes)
-}
-
 pub(super) async fn form(visit: Visit) -> Result<Form, Status> {
     let provider = show::get(&visit).await?;
-    let refreshes = refreshes(&visit).await?;
+    let refreshes = show::statuses(&visit).await?;
     let found = profiles::find(&visit, &provider.r#type).ok();
     let profile = found.as_ref().map(CatalogEntry::profile);
     let title = format!("Settings of {}", provider.name);
-    let back = show::page(&visit, &provider.name);
-    let mut form = Form::new::<v1::UpdateProviderRequest>(&visit, title, "Save", back)
+    let mut form = Form::new::<v1::UpdateProviderRequest>(&visit, title, "Save")
         .for_object(&provider.id)
         .about(
             "Leave a secret empty to keep its value. Changing settings or labels requires the \
@@ -57,27 +44,31 @@ pub(super) async fn form(visit: Visit) -> Result<Form, Status> {
             }
         }
     }
-    form.fields
-        .extend(profiles::settings(profile, &provider.config));
+
+    // A new secret often belongs to a new OAuth client.
+    let client_id = refreshes
+        .iter()
+        .find_map(|r| r.public_material.get("client_id"));
+    let settings = profiles::settings(profile, &provider.config);
+    if let Some(id) = client_id
+        && settings.iter().all(|f| f.name != "config.client_id")
+    {
+        let field = Field::text("config.client_id", "client_id");
+        form.fields.push(field.value(id).required(true));
+    }
+    form.fields.extend(settings);
 
     // Offer the identities with which this type of provider can mint without a stored key.
-    let fits = |identity: &Identity| {
-        profile.is_some_and(|p| p.minted_with(*identity, None, &[]).is_some())
-    };
     let mut choices = vec![(String::new(), "no change".to_owned())];
-    choices.extend(
-        [Identity::Host, Identity::Cluster]
-            .into_iter()
-            .filter(fits)
-            .map(|i| (i.to_string(), i.to_string())),
-    );
+    for identity in [Identity::Host, Identity::Cluster] {
+        if profile.is_some_and(|p| p.minted_with(identity, None, &[]).is_some()) {
+            choices.push((identity.to_string(), identity.to_string()));
+        }
+    }
     if choices.len() > 1 {
         let identity = Field::new(Kind::Choice(choices), "config.identity", "Identity");
-        form.fields.push(
-            identity
-                .hint("Replaces the stored key once the issuer has accepted the new one.")
-                .rare(true),
-        );
+        let hint = "Replaces the stored key once the issuer has accepted the new one.";
+        form.fields.push(identity.hint(hint).rare(true));
     }
 
     let labels = Field::lines("labels", "Labels").value(pairs_text(&provider.labels));
@@ -111,7 +102,7 @@ pub(super) async fn save(visit: Visit, typed: Typed) -> Result<Done, Rejected> {
         .provider
         .as_ref()
         .map_or(name, |provider| &provider.name);
-    let note = if saved.pending {
+    let mut note = if saved.pending {
         let state = saved.refreshes.iter().find_map(changes::untested);
         changes::saved(state.unwrap_or(ChangeState::Pending))
     } else if saved.known_refresh_token {
@@ -119,20 +110,18 @@ pub(super) async fn save(visit: Visit, typed: Typed) -> Result<Done, Rejected> {
     } else {
         "Saved.".to_owned()
     };
-    let moves = evermint_report::destinations::sentences(&saved.destinations);
-    let note = moves
-        .iter()
-        .fold(note, |note, text| format!("{note} {text}."));
+    for sentence in evermint_report::destinations::sentences(&saved.destinations) {
+        note += &format!(" {sentence}.");
+    }
     let note = with_warnings(&visit, &note, &saved.warnings);
-    Ok(Done::Page(show::page(&visit, name), note))
+    Ok(Done::Page(visit.page_of("provider", name), note))
 }
 
 pub(super) async fn ask_delete(visit: Visit) -> Result<Form, Status> {
     let provider = show::get(&visit).await?;
-    let refreshes = refreshes(&visit).await?;
+    let refreshes = show::statuses(&visit).await?;
     let title = format!("Delete provider {}?", provider.name);
-    let back = show::page(&visit, &provider.name);
-    let mut form = Form::new::<v1::DeleteProviderRequest>(&visit, title, "Delete provider", back)
+    let mut form = Form::new::<v1::DeleteProviderRequest>(&visit, title, "Delete provider")
         .for_object(&provider.id)
         .about("This destroys its credentials and their secrets. It cannot be undone.")
         .destructive();

@@ -12,11 +12,12 @@ use evermint_core::suggestion::Target;
 use evermint_proto::v1;
 use tonic::Status;
 
-use super::{login, show};
+use super::login;
 use crate::form::{Done, Form, Rejected, Typed, with_warnings};
-use crate::html::field::{Field, Kind};
+use crate::html::field::Field;
 use crate::html::html;
-use crate::html::sheet::{Group, Sheet};
+use crate::html::sheet::Sheet;
+use crate::html::table::Group;
 use crate::objects::{new_name, profiles};
 use crate::visit::{Refusal, Visit};
 
@@ -148,23 +149,23 @@ pub(super) async fn form(visit: Visit) -> Result<Form, Status> {
         _ => "Add provider",
     };
     let title = format!("New provider: {}", profiles::title(profile));
-    let back = visit.link("/provider/catalogue", &[]);
-    let mut form = Form::new::<v1::CreateProviderRequest>(&visit, title, submit, back)
+    let mut form = Form::new::<v1::CreateProviderRequest>(&visit, title, submit)
+        .back(visit.link("/provider/catalogue", &[]))
         .anywhere(&visit)
         .field(new_name().value(profile.id.as_str()));
-    if let Some(advice) = recommendation(&ways) {
-        form = form.about(advice);
+    let has = |id| ways.iter().any(|way| way.id() == id);
+    if has(Strategy::GoogleServiceAccountJwt.as_str()) && has("host-identity") {
+        form = form.about(ADVICE_FOR_GOOGLE);
     }
     form = form.about(way.explanation(&redirect_uri, &visit.target()));
 
-    let groups = ways.iter().filter(|_| ways.len() > 1).map(|other| Group {
-        name: other.name(),
-        link: visit.with(&[("way", other.id())]),
-        tone: "",
-        is_chosen: other.id() == way.id(),
-        count: None,
-    });
-    form.groups = groups.collect();
+    if ways.len() > 1 {
+        for other in &ways {
+            let link = visit.with(&[("way", other.id())]);
+            form.groups
+                .push(Group::variant(other.name(), link, other.id() == way.id()));
+        }
+    }
 
     form.fields.extend(match way {
         Way::Login(credential, spec)
@@ -185,15 +186,6 @@ pub(super) async fn form(visit: Visit) -> Result<Form, Status> {
     Ok(form)
 }
 
-/// Helps to choose if a service has many ways.
-fn recommendation(ways: &[Way<'_>]) -> Option<String> {
-    let has = |id: &str| ways.iter().any(|way| way.id() == id);
-    if has(Strategy::GoogleServiceAccountJwt.as_str()) && has("host-identity") {
-        return Some(ADVICE_FOR_GOOGLE.to_owned());
-    }
-    (ways.len() > 2).then(|| format!("If you are unsure, choose “{}”.", ways[0].name()))
-}
-
 fn refresh_fields(
     profile: &Profile,
     way: Way<'_>,
@@ -212,19 +204,12 @@ fn refresh_fields(
 
     let key = credential.env_vars.first().map_or("", |key| key.as_str());
     let variable = Field::text("credential_key", "Variable").value(key);
-    fields.push(
-        variable
-            .hint("The token's environment variable in sandboxes.")
-            .rare(true),
-    );
+    let hint = "The token's environment variable in sandboxes.";
+    fields.push(variable.hint(hint).rare(true));
 
     if !is_login {
         let hint = "Any other inputs of the strategy, one NAME=VALUE per line.";
-        fields.push(
-            Field::new(Kind::Lines, MORE, "More material")
-                .hint(hint)
-                .rare(true),
-        );
+        fields.push(Field::lines(MORE, "More material").hint(hint).rare(true));
     }
     fields
 }
@@ -293,7 +278,7 @@ pub(super) async fn create(visit: Visit, typed: Typed) -> Result<Done, Rejected>
                 refresh: Some(refresh(credential, spec.strategy)),
                 ..Default::default()
             };
-            return login::first(&visit, request).await;
+            return login::first(&visit, &typed, request).await;
         }
         Way::Material(credential, spec) | Way::Keyless(_, credential, spec) => {
             let mut refresh = refresh(credential, spec.strategy);
@@ -320,5 +305,5 @@ pub(super) async fn create(visit: Visit, typed: Typed) -> Result<Done, Rejected>
     };
     let added = visit.call(request).await?;
     let note = with_warnings(&visit, &format!("Added provider {name}."), &added.warnings);
-    Ok(Done::Page(show::page(&visit, &name), note))
+    Ok(Done::Page(visit.page_of("provider", &name), note))
 }

@@ -11,7 +11,7 @@ use futures::FutureExt as _;
 use tonic::{Code, Status};
 
 use super::show;
-use crate::form::{self, Done, Form, Rejected, Typed};
+use crate::form::{self, Done, Draft, Form, Rejected, Typed};
 use crate::html::field::Field;
 use crate::objects::profiles::{self, LOGIN_PAGE};
 use crate::visit::{Refusal, Visit};
@@ -21,12 +21,21 @@ pub(super) const RETURN: &str = "/provider/connected";
 /// Maximum length of an issuer's error code.
 const ERROR_MAX: usize = 64;
 
+/// Sends the browser to the login. The form's values are kept in case that fails.
 async fn begin(
     visit: &Visit,
+    typed: &Typed,
     mut request: v1::CreateProviderLinkRequest,
 ) -> Result<Done, Rejected> {
+    let draft = Draft {
+        page: visit.with(&[]),
+        values: typed.without_secrets(),
+        problem: String::new(),
+    };
+    let draft = visit.site.forms.drafts.add(visit.caller.to_string(), draft);
+
     request.workspace = visit.workspace.to_string();
-    request.return_to = format!("{}{}", visit.origin, visit.link(RETURN, &[]));
+    request.return_to = visit.origin.clone() + &visit.link(RETURN, &[("draft", &draft)]);
     Ok(Done::Leave(visit.call(request).await?.url))
 }
 
@@ -34,6 +43,7 @@ async fn begin(
 /// existing provider would replace its grant.
 pub(super) async fn first(
     visit: &Visit,
+    typed: &Typed,
     request: v1::CreateProviderLinkRequest,
 ) -> Result<Done, Rejected> {
     let known = v1::GetProviderRequest {
@@ -43,7 +53,7 @@ pub(super) async fn first(
     };
     match visit.call(known).await {
         Ok(_) => Err(Rejected::field("name", "is taken; choose another one")),
-        Err(status) if status.code() == Code::NotFound => begin(visit, request).await,
+        Err(status) if status.code() == Code::NotFound => begin(visit, typed, request).await,
         Err(status) => Err(status.into()),
     }
 }
@@ -54,8 +64,7 @@ pub(super) async fn form(visit: Visit) -> Result<Form, Status> {
     let provider = show::get(&visit).await?;
     let redirect_uri = profiles::redirect_uri(&visit).await?;
     let title = format!("Log in again for {}", provider.name);
-    let back = show::page(&visit, &provider.name);
-    let mut form = Form::new::<v1::CreateProviderLinkRequest>(&visit, title, "Log in", back);
+    let mut form = Form::new::<v1::CreateProviderLinkRequest>(&visit, title, "Log in");
     form = form.about(match redirect_uri.as_str() {
         "" => format!(
             "Set `login.public_url` on the replicas, or run {}.",
@@ -93,18 +102,31 @@ pub(super) async fn again(visit: Visit, typed: Typed) -> Result<Done, Rejected> 
         refresh: Some(refresh).filter(|refresh| !refresh.credential_key.is_empty()),
         ..Default::default()
     };
-    begin(&visit, request).await
+    begin(&visit, &typed, request).await
 }
 
 /// Receives the browser after the login.
 pub(super) async fn finish(visit: Visit) -> Result<Response, Refusal> {
-    let work = confirm(visit.clone());
-    let page = |status| Refusal::from(status).into_response();
-    let work = async move { work.await.map_err(page) };
+    let returned = visit.clone();
+    let work = async move {
+        confirm(&returned)
+            .await
+            .map_err(|status| retry(&returned, status))
+    };
     form::once(visit, &[], work.boxed()).await
 }
 
-async fn confirm(visit: Visit) -> Result<Done, Status> {
+/// Shows the form that began a failed login, with its values and the problem.
+fn retry(visit: &Visit, status: Status) -> Response {
+    let (site, user) = (&visit.site, visit.caller.to_string());
+    let Some(mut draft) = site.forms.drafts.take(visit.param("draft"), &user) else {
+        return Refusal::from(status).into_response();
+    };
+    draft.problem = status.message().to_owned();
+    form::resume(site, user, draft, |form| form)
+}
+
+async fn confirm(visit: &Visit) -> Result<Done, Status> {
     let (name, confirmation) = (visit.param("provider"), visit.param("confirmation"));
     if confirmation.is_empty() {
         // Anybody can craft this URL, so the page shows only a short error code from it, and never
@@ -132,5 +154,5 @@ async fn confirm(visit: Visit) -> Result<Done, Status> {
         v1::Verdict::Fresh => format!("Logged in. Provider {name} has a fresh token."),
         other => format!("Logged in. The state of {name} is {}.", name_of(other)),
     };
-    Ok(Done::Page(show::page(&visit, name), note))
+    Ok(Done::back(visit, note))
 }

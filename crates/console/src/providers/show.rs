@@ -1,19 +1,18 @@
 //! The list of providers, and the page of one.
 
+use std::cmp::Reverse;
+
 use axum::response::Response;
-use evermint_core::credential::{Credential, Refresh};
-use evermint_core::provider::Provider;
 use evermint_proto::v1;
-use evermint_report::changes;
 use evermint_report::page::{Cell, Tone};
+use evermint_report::{changes, providers, refreshes, refused_key};
 use tonic::Status;
 
-use crate::credentials::refused_keys;
-use crate::html::sheet::{Button, Row, Sheet, Table};
+use crate::html::sheet::{Button, Sheet};
+use crate::html::table::{Row, Table};
 use crate::html::{html, link_in};
-use crate::objects::list::{self, Listed};
-use crate::objects::{add_provider_button, history_link, login_button, pairs_line, state_of};
-use crate::visit::{Refusal, Visit};
+use crate::objects::{add_provider_button, history_link, login_button, state_of, stored, urgency};
+use crate::visit::{Refusal, Visit, Workspaces};
 
 /// Fetches the provider that the URL names.
 pub(super) async fn get(visit: &Visit) -> Result<v1::Provider, Status> {
@@ -25,137 +24,101 @@ pub(super) async fn get(visit: &Visit) -> Result<v1::Provider, Status> {
     Ok(visit.call(request).await?.provider.unwrap_or_default())
 }
 
-/// The link to the page of a provider.
-pub(super) fn page(visit: &Visit, name: &str) -> String {
-    visit.link("/provider", &[("provider", name)])
+/// Fetches the refreshes of the provider that the URL names.
+pub(super) async fn statuses(visit: &Visit) -> Result<Vec<v1::RefreshStatus>, Status> {
+    let request = v1::GetRefreshStatusRequest {
+        workspace: visit.workspace.to_string(),
+        provider: visit.param("provider").to_owned(),
+        ..Default::default()
+    };
+    Ok(visit.call(request).await?.refreshes)
 }
 
 pub(super) async fn list(visit: Visit) -> Result<Response, Refusal> {
-    let page = |visit: &Visit| {
-        let (state, now, dates) = (visit.view.state(), visit.view.now(), visit.calendar());
-        let urgency = |state: &Cell| match state.tone() {
-            Tone::Bad => 3,
-            Tone::Warn => 2,
-            Tone::Good => 1,
-            Tone::Plain | Tone::Dim => 0,
-        };
-        let row = |p: &Provider| {
-            let own = state.credentials_of(p).filter(|c| !c.is_derived());
-            let worst = own.map(|c| state_of(c, now)).max_by_key(urgency);
-            let link = link_in(&p.workspace, "/provider", &[("provider", p.name.as_str())]);
-            let created = dates.when(p.created_at.0).into();
-            let cells = vec![worst.unwrap_or_default(), p.kind.as_str().into(), created];
-            Row::new(p.name.as_str(), link, cells)
-        };
+    let mut page = Sheet::new(visit.live_frame("Providers"));
+    page.buttons.extend(add_provider_button(&visit));
+    page.tables.push(visit.scan(table).await?);
+    Ok(html(&page))
+}
 
-        let table = list::table::<v1::ListProvidersRequest, Provider>(
-            visit,
-            state.plain_providers().map(|p| &**p),
-            |p| Listed {
-                workspace: &p.workspace,
-                name: &p.name,
-                more: p.kind.as_str(),
-                created_at: p.created_at,
-            },
-            row,
-        );
+/// The providers that match the search: those with problems first, and then the newest.
+fn table(visit: &Visit) -> Table {
+    let (state, now, dates) = (visit.view.state(), visit.view.now(), visit.calendar());
+    let readable = Workspaces::for_method::<v1::ListProvidersRequest>(&visit.caller);
+    let mut found = Vec::new();
+    for p in state.plain_providers() {
+        if readable.contains(&p.workspace)
+            && visit.finds(|| format!("{}/{} {}", p.workspace, p.name, p.kind))
+        {
+            let states = state.credentials_of(p).map(|c| state_of(c, now));
+            found.push((p, states.min_by_key(urgency).unwrap_or_else(Cell::none)));
+        }
+    }
+    found.sort_by_key(|(p, state)| {
+        let is_troubled = |tone| state.tone() == tone;
+        Reverse((
+            is_troubled(Tone::Bad),
+            is_troubled(Tone::Warn),
+            p.created_at,
+        ))
+    });
 
-        let mut page = Sheet::new(visit.live_frame("Providers"));
-        page.buttons.extend(add_provider_button(visit));
-        page.tables.push(Table {
-            columns: &["Provider", "State", "Type", "Created"],
-            empty: "No providers.",
-            ..table
-        });
-        html(&page)
-    };
-    visit.scan(page).await
+    let mut table = Table::paged(visit, &found, |(p, state)| {
+        let (workspace, name) = (p.workspace.as_str(), p.name.as_str());
+        let cells = vec![
+            ("NAME", name.into()),
+            ("STATE", state.clone()),
+            ("WORKSPACE", workspace.into()),
+            ("TYPE", p.kind.as_str().into()),
+            ("CREATED", dates.when(p.created_at.0).into()),
+        ];
+        Row::new(
+            cells,
+            link_in(workspace, "/provider", &[("provider", name)]),
+        )
+    });
+    table.empty = "No providers.";
+    table
 }
 
 pub(super) async fn one(visit: Visit) -> Result<Response, Refusal> {
-    let provider = get(&visit).await?;
-    let name = provider.name.as_str();
-    let link = |path| visit.link(path, &[("provider", name)]);
-    let mut page = Sheet::new(visit.live_frame(name)).back("/providers", "All providers");
-    let edit = Button::new("Settings and secrets", link("/provider/edit"));
+    let (provider, statuses) = (get(&visit).await?, statuses(&visit).await?);
+    let mut page = Sheet::new(visit.live_frame(&provider.name)).back("/providers", "All providers");
+    let edit = Button::new("Settings and secrets", visit.related("/provider/edit"));
     page.offer(visit.may::<v1::UpdateProviderRequest>(), edit);
-    let delete = Button::danger("Delete …", link("/provider/delete"));
+    let delete = Button::danger("Delete …", visit.related("/provider/delete"));
     page.offer(visit.may::<v1::DeleteProviderRequest>(), delete);
+    page.describe(providers::fields(&provider));
 
-    page.field("workspace", provider.workspace.as_str());
-    page.field("type", provider.r#type.as_str());
-    page.field("created", visit.calendar().when(provider.created_at_ms));
-    page.field("labels", pairs_line(&provider.labels));
-    for (name, value) in &provider.config {
-        page.field(name, value.as_str());
-    }
-
-    let (state, now, dates) = (visit.view.state(), visit.view.now(), visit.calendar());
-    let row = |stored: &Provider, credential: &Credential| {
-        let key = credential.id.key.as_str();
-        let end = credential.value.as_ref().and_then(|value| value.expires_at);
-        let end = end
-            .map(|end| dates.when(state.date(end).0))
-            .unwrap_or_default();
-        let link = history_link(&visit.workspace, name, key);
-        let cause = credential
-            .refresh
-            .as_ref()
-            .map(|r| r.health().cause.clone());
-        let listed = provider.credentials.iter().find(|listed| listed.key == key);
-        let destinations = listed.map(destinations).unwrap_or_default();
-        let mut row = Row::new(
-            key,
-            link,
-            vec![state_of(credential, now), end.into(), destinations.into()],
-        );
-        row.buttons
-            .extend(login_button(&visit.caller, stored, credential, now));
-        row.detail(cause.unwrap_or_default())
-    };
-
-    let stored = provider.id.parse().ok();
-    let stored = stored.and_then(|id: evermint_core::id::ProviderId| state.providers.get(&id));
-    for refresh in stored
-        .iter()
-        .flat_map(|p| state.credentials_of(p))
-        .flat_map(|c| &c.refresh)
-    {
-        if let Some(identity) = refresh.config.identity() {
-            page.field("identity", identity.to_string());
-        }
-        if let Some(subject) = refresh.config.cluster_subject() {
-            page.field("subject", subject.to_string());
-        }
-    }
-    for credential in stored.iter().flat_map(|p| state.credentials_of(p)) {
-        if let Some(text) = stored.and_then(|p| refused_keys::warning(&visit, p, credential)) {
-            page.notices.push(Cell::new(text, Tone::Warn));
-        }
-        if let Some(untested) = credential.refresh.as_ref().and_then(Refresh::untested) {
+    let (state, dates, mut rows) = (visit.view.state(), visit.calendar(), Vec::new());
+    for credential in &provider.credentials {
+        let key = credential.key.as_str();
+        let mut details = providers::destinations(credential);
+        if let Some(refused) = &credential.refusal {
             page.notices
-                .push(changes::notice(credential.id.key.as_str(), untested));
+                .push(refused_key::finding(refused, &visit.target()).cell());
         }
-    }
+        if let Some(status) = statuses.iter().find(|s| s.credential_key == key) {
+            page.describe(refreshes::identity_fields(status));
+            page.notices
+                .extend(changes::untested(status).map(|change| changes::notice(key, change)));
+            details.insert(0, changes::problem(status).to_owned());
+        }
+        details.retain(|text| !text.is_empty());
 
-    let rows = stored.map(|p| state.credentials_of(p).map(|c| row(p, c)).collect());
+        let link = history_link(&provider.workspace, &provider.name, key);
+        let mut row = Row::new(providers::credential_row(credential, &dates), link);
+        if let Some((provider, credential)) = stored(&visit, &state, key) {
+            row.buttons
+                .extend(login_button(&visit, provider, credential));
+        }
+        rows.push(row.detail(details.join(" · ")));
+    }
     page.tables.push(Table {
         title: "Credentials",
-        columns: &["Credential", "State", "Expires", "May be sent to"],
-        rows: rows.unwrap_or_default(),
+        rows,
         empty: "No credentials.",
         ..Table::default()
     });
     Ok(html(&page))
-}
-
-fn destinations(credential: &v1::Credential) -> String {
-    let described = credential.destinations.iter().map(|address| {
-        if credential.route_only_destinations.contains(address) {
-            format!("{address} (only through routes)")
-        } else {
-            address.clone()
-        }
-    });
-    Vec::from_iter(described).join(", ")
 }

@@ -4,7 +4,6 @@
 use evermint_proto::v1;
 use tonic::Status;
 
-use super::forms::about;
 use super::show;
 use crate::form::{Done, Form, Rejected, Typed, pairs_text, with_warnings};
 use crate::html::field::Field;
@@ -26,16 +25,13 @@ const ACCESS: [(&str, &str); 5] = [
 /// that attached provider instead.
 pub(super) async fn form(visit: Visit) -> Result<Form, Status> {
     let provider = visit.param("provider");
-    let title = |name: &str| match provider {
-        "" => format!("Attach to sandbox {name}"),
-        provider => format!("{provider} in sandbox {name}"),
+    let sandbox = show::get(&visit).await?;
+    let (title, submit) = match provider {
+        "" => (format!("Attach to sandbox {}", sandbox.name), "Attach"),
+        _ => (format!("{provider} in sandbox {}", sandbox.name), "Save"),
     };
-    let submit = if provider.is_empty() {
-        "Attach"
-    } else {
-        "Save"
-    };
-    let (mut form, sandbox) = about::<v1::SetAttachmentRequest>(&visit, title, submit).await?;
+    let mut form =
+        Form::new::<v1::SetAttachmentRequest>(&visit, title, submit).for_object(&sandbox.id);
     if provider.is_empty() {
         let mut names = provider_names(&visit, |provider| provider.user().is_none());
         names.retain(|name| !sandbox.providers.contains(name));
@@ -46,33 +42,25 @@ pub(super) async fn form(visit: Visit) -> Result<Form, Status> {
 
     let mut terms = sandbox.attachments.into_iter();
     let terms = terms.find(|a| a.provider == provider).unwrap_or_default();
-    Ok(form
-        .field(
-            Field::lines("attachment.narrow", "Narrow the token")
-                .value(pairs_text(&terms.narrow))
-                .hint("One KEY=VALUE per line, such as repositories=api. The issuer enforces it."),
-        )
-        .field(
-            Field::choice("attachment.access", "Access", &ACCESS)
-                .value(terms.access)
-                .hint("The agent enforces it."),
-        )
-        .field(
-            Field::lines("attachment.rules", "Allowed requests")
-                .value(terms.rules.join("\n"))
-                .hint("One per line, such as POST /v1/search/**, or TOOL read_* for MCP tools."),
-        )
-        .field(
-            Field::lines("attachment.deny_rules", "Denied requests")
-                .value(terms.deny_rules.join("\n"))
-                .rare(terms.deny_rules.is_empty()),
-        )
-        .field(
-            Field::lines("attachment.variables", "Renamed variables")
-                .value(pairs_text(&terms.variables))
-                .hint("One OLD=NEW per line, such as GITHUB_TOKEN=WORK_TOKEN.")
-                .rare(terms.variables.is_empty()),
-        ))
+    form.fields.extend([
+        Field::lines("attachment.narrow", "Narrow the token")
+            .value(pairs_text(&terms.narrow))
+            .hint("One KEY=VALUE per line, such as repositories=api. The issuer enforces it."),
+        Field::choice("attachment.access", "Access", &ACCESS)
+            .value(terms.access)
+            .hint("The agent enforces it."),
+        Field::lines("attachment.rules", "Allowed requests")
+            .value(terms.rules.join("\n"))
+            .hint("One per line, such as POST /v1/search/**, or TOOL read_* for MCP tools."),
+        Field::lines("attachment.deny_rules", "Denied requests")
+            .value(terms.deny_rules.join("\n"))
+            .rare(terms.deny_rules.is_empty()),
+        Field::lines("attachment.variables", "Renamed variables")
+            .value(pairs_text(&terms.variables))
+            .hint("One OLD=NEW per line, such as GITHUB_TOKEN=WORK_TOKEN.")
+            .rare(terms.variables.is_empty()),
+    ]);
+    Ok(form)
 }
 
 pub(super) async fn attach(visit: Visit, typed: Typed) -> Result<Done, Rejected> {
@@ -111,12 +99,14 @@ pub(super) async fn attach(visit: Visit, typed: Typed) -> Result<Done, Rejected>
         format!("Saved the attachment of {provider}.")
     };
     let note = with_warnings(&visit, &note, &set.warnings);
-    Ok(Done::Page(show::page(&visit, &sandbox.name), note))
+    Ok(Done::back(&visit, note))
 }
 
 pub(super) async fn ask_detach(visit: Visit) -> Result<Form, Status> {
-    let title = |name: &str| format!("Detach {} from sandbox {name}?", visit.param("provider"));
-    let (form, _) = about::<v1::DetachProviderRequest>(&visit, title, "Detach").await?;
+    let (sandbox, provider) = (show::get(&visit).await?, visit.param("provider"));
+    let title = format!("Detach {provider} from sandbox {}?", sandbox.name);
+    let form =
+        Form::new::<v1::DetachProviderRequest>(&visit, title, "Detach").for_object(&sandbox.id);
     let about = "The sandbox immediately loses access to this provider. The attachment's rules and narrowing are deleted.";
     Ok(form.about(about).destructive())
 }
@@ -130,6 +120,5 @@ pub(super) async fn detach(visit: Visit, _: Typed) -> Result<Done, Rejected> {
         expected_version: None,
     };
     visit.call(request).await?;
-    let note = format!("Detached {provider}.");
-    Ok(Done::Page(show::page(&visit, sandbox), note))
+    Ok(Done::back(&visit, format!("Detached {provider}.")))
 }

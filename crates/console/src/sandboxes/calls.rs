@@ -28,13 +28,11 @@ pub(super) async fn show(visit: Visit) -> Result<Response, Refusal> {
     let dates = visit.calendar();
     let totals = answer.totals.iter().map(|t| calls::totals_row(t, &dates));
     let newest = answer.calls.iter().rev().map(|c| calls::row(c, &dates));
+    let mut notes = calls::notes(&answer);
+    notes.extend(calls::incomplete_start(&answer));
     Ok(html(&CallsPage {
         frame: visit.live_frame(visit.param("sandbox")),
-        notes: Vec::from_iter(
-            calls::notes(&answer)
-                .into_iter()
-                .chain(calls::incomplete_start(&answer)),
-        ),
+        notes,
         tables: vec![
             ("Totals", totals.collect()),
             ("Recent calls", newest.collect()),

@@ -1,7 +1,4 @@
 //! The forms that create and delete a sandbox, and issue and revoke its tokens.
-//!
-//! Each form has two functions: `ask_*` describes it, and the next one sends its values to the API
-//! (see `crate::form`).
 
 use evermint_core::secret::Secret;
 use evermint_core::suggest;
@@ -17,31 +14,20 @@ use crate::visit::Visit;
 
 pub(super) async fn ask_create(visit: Visit) -> Result<Form, Status> {
     let providers = provider_names(&visit, |provider| provider.user().is_none());
-    let mut form =
-        Form::new::<v1::CreateSandboxRequest>(
-            &visit,
-            "New sandbox",
-            "Create sandbox",
-            "/sandboxes",
-        )
-        .anywhere(&visit)
-        .field(new_name())
-        .field(names_field(
-            "providers",
-            "Providers and connectors",
-            providers,
-        ))
-        .field(
-            Field::text("user", "User")
-                .hint("Needed for connectors: the sandbox gets the tokens of this user."),
-        )
-        .field(
-            Field::text("ttl_ms", "Time to live")
-                .hint("Such as 2h. Without it, the sandbox stays until it is deleted."),
-        )
-        .field(Field::text("allowed_hosts", "Allowed hosts").hint(
+    let mut form = Form::new::<v1::CreateSandboxRequest>(&visit, "New sandbox", "Create sandbox")
+        .back("/sandboxes")
+        .anywhere(&visit);
+    form.fields.extend([
+        new_name(),
+        names_field("providers", "Providers and connectors", providers),
+        Field::text("user", "User")
+            .hint("Needed for connectors: the sandbox gets the tokens of this user."),
+        Field::text("ttl_ms", "Time to live")
+            .hint("Such as 2h. Without it, the sandbox stays until it is deleted."),
+        Field::text("allowed_hosts", "Allowed hosts").hint(
             "Such as pypi.org *.example.com, or none. Leave empty to allow all public hosts.",
-        ));
+        ),
+    ]);
     form.fields.extend(identity::fields());
     Ok(form)
 }
@@ -59,25 +45,14 @@ pub(super) async fn create(visit: Visit, typed: Typed) -> Result<Done, Rejected>
     };
     visit.call(request).await?;
     let note = format!("Created sandbox {name}.");
-    Ok(Done::Page(show::page(&visit, name), note))
-}
-
-/// An empty form about the sandbox that the URL names, and that sandbox. `title` builds the title
-/// from its name.
-pub(super) async fn about<M: evermint_proto::Method>(
-    visit: &Visit,
-    title: impl FnOnce(&str) -> String,
-    submit: &'static str,
-) -> Result<(Form, v1::Sandbox), Status> {
-    let sandbox = show::get(visit).await?;
-    let back = show::page(visit, &sandbox.name);
-    let form = Form::new::<M>(visit, title(&sandbox.name), submit, back);
-    Ok((form.for_object(&sandbox.id), sandbox))
+    Ok(Done::Page(visit.page_of("sandbox", name), note))
 }
 
 pub(super) async fn ask_token(visit: Visit) -> Result<Form, Status> {
-    let title = |name: &str| format!("New token for sandbox {name}");
-    let (form, _) = about::<v1::IssueSandboxTokenRequest>(&visit, title, "Create token").await?;
+    let sandbox = show::get(&visit).await?;
+    let title = format!("New token for sandbox {}", sandbox.name);
+    let form = Form::new::<v1::IssueSandboxTokenRequest>(&visit, title, "Create token")
+        .for_object(&sandbox.id);
     let lifetime = Field::text("lifetime_secs", "Lifetime").placeholder("1h");
     let about = "The agent authenticates with this token, and renews it. Other tokens stay valid.";
     Ok(form.about(about).field(lifetime.hint("At most 24h.")))
@@ -92,25 +67,22 @@ pub(super) async fn token(visit: Visit, typed: Typed) -> Result<Done, Rejected> 
         ..Default::default()
     };
     let issued = visit.call(request).await?;
+    let serve = suggest!("agent serve --sandbox {} --sandbox-token-file FILE", name);
     Ok(Done::Secret(NewSecret {
         title: format!("Token of sandbox {name}"),
-        advice: format!(
-            "Save it in a file for {}.",
-            visit.target().aim(suggest!(
-                "agent serve --sandbox {} --sandbox-token-file FILE",
-                name
-            ))
-        ),
+        advice: format!("Save it in a file for {}.", visit.target().aim(serve)),
         fields: vec![("expires", absolute(issued.expires_at_ms))],
         label: "Token",
         secret: Secret::from(issued.token),
-        next: show::page(&visit, name),
+        next: visit.page_of("sandbox", name),
     }))
 }
 
 pub(super) async fn ask_revoke(visit: Visit) -> Result<Form, Status> {
-    let title = |name: &str| format!("Revoke all tokens of sandbox {name}?");
-    let (form, _) = about::<v1::RevokeSandboxTokensRequest>(&visit, title, "Revoke tokens").await?;
+    let sandbox = show::get(&visit).await?;
+    let title = format!("Revoke all tokens of sandbox {}?", sandbox.name);
+    let form = Form::new::<v1::RevokeSandboxTokensRequest>(&visit, title, "Revoke tokens")
+        .for_object(&sandbox.id);
     let about = "Its running agents lose access until you give them a new sandbox token.";
     Ok(form.about(about).destructive())
 }
@@ -123,12 +95,14 @@ pub(super) async fn revoke(visit: Visit, _: Typed) -> Result<Done, Rejected> {
     };
     visit.call(request).await?;
     let note = format!("Revoked all tokens of sandbox {name}.");
-    Ok(Done::Page(show::page(&visit, name), note))
+    Ok(Done::Page(visit.page_of("sandbox", name), note))
 }
 
 pub(super) async fn ask_delete(visit: Visit) -> Result<Form, Status> {
-    let title = |name: &str| format!("Delete sandbox {name}?");
-    let (form, _) = about::<v1::DeleteSandboxRequest>(&visit, title, "Delete sandbox").await?;
+    let sandbox = show::get(&visit).await?;
+    let title = format!("Delete sandbox {}?", sandbox.name);
+    let form = Form::new::<v1::DeleteSandboxRequest>(&visit, title, "Delete sandbox")
+        .for_object(&sandbox.id);
     let about = "Its agents lose access, and its narrowed tokens are no longer served. Its providers are not deleted.";
     Ok(form.about(about).destructive())
 }

@@ -1,7 +1,6 @@
 //! What the console keeps in memory between a submitted form and the next request: its outcome, its
 //! note, a new secret, or a draft.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,8 +14,8 @@ const OUTCOME_KEPT: Duration = Duration::from_secs(3_600);
 const NOTE_KEPT: Duration = Duration::from_secs(600);
 /// Time for the browser to fetch a new secret.
 const SECRET_KEPT: Duration = Duration::from_secs(60);
-/// Time for which the values of a form are kept while the user signs in again.
-const DRAFT_KEPT: Duration = Duration::from_secs(900);
+/// Time for which the values of a form are kept while the user signs in or logs in elsewhere.
+pub(crate) const DRAFT_KEPT: Duration = Duration::from_secs(900);
 
 pub(crate) struct FormMemory {
     /// The outcome of each form, by the digest of its request. The lock is held while the form
@@ -24,8 +23,7 @@ pub(crate) struct FormMemory {
     pub(crate) outcomes: Expiring<Arc<tokio::sync::Mutex<Option<Outcome>>>>,
     pub(crate) notes: Expiring<String>,
     pub(crate) secrets: Expiring<NewSecret>,
-    /// The values of a form, without its secrets.
-    pub(crate) drafts: Expiring<BTreeMap<String, String>>,
+    pub(crate) drafts: Expiring<Draft>,
 }
 
 impl Default for FormMemory {
@@ -37,6 +35,16 @@ impl Default for FormMemory {
             drafts: Expiring::new(DRAFT_KEPT),
         }
     }
+}
+
+/// A form that could not be completed yet.
+pub(crate) struct Draft {
+    /// The URL of the form.
+    pub(crate) page: String,
+    /// Its values without the secrets, URL-encoded.
+    pub(crate) values: String,
+    /// Why it is shown again.
+    pub(crate) problem: String,
 }
 
 /// Where the browser goes after a form has succeeded.

@@ -3,8 +3,8 @@
 
 /// The part of its slot that a bar fills.
 const FILL: f64 = 0.8;
-/// Least height of a bar that is not 0, in percent.
-const HEIGHT_MIN: f64 = 1.5;
+/// Least height of a bar that is not 0, as a part of the chart's.
+const HEIGHT_MIN: f64 = 0.015;
 
 pub(super) struct Chart {
     pub(super) id: &'static str,
@@ -12,8 +12,6 @@ pub(super) struct Chart {
     /// The chart in a sentence.
     pub(super) summary: String,
     pub(super) bars: Vec<Bar>,
-    /// The horizontal lines: position and label.
-    pub(super) levels: Vec<(String, u64)>,
     /// The labels of the horizontal axis: position, alignment and text.
     pub(super) ticks: Vec<(String, &'static str, String)>,
     /// The width of the left part of the chart, for which there is no data.
@@ -21,15 +19,6 @@ pub(super) struct Chart {
 }
 
 pub(super) struct Bar {
-    pub(super) x: String,
-    pub(super) y: String,
-    pub(super) width: String,
-    pub(super) height: String,
-    pub(super) value: Value,
-}
-
-/// What a bar shows.
-pub(super) struct Value {
     pub(super) label: String,
     pub(super) count: u64,
     pub(super) tone: &'static str,
@@ -39,42 +28,31 @@ pub(super) fn percent(share: f64) -> String {
     format!("{:.2}%", share * 100.0)
 }
 
-/// The end of an axis for `max`: the next of 2, 4, 6, 8, 10, 20, 40 and so on. Its half is a whole
-/// number.
-fn axis_end(max: u64) -> u64 {
-    let powers = (0..u64::MAX.ilog10()).map(|power| 10_u64.pow(power));
-    let mut ends = powers.flat_map(|power| [2, 4, 6, 8, 10].map(|step| step * power));
-    ends.find(|end| *end >= max).unwrap_or(max)
-}
-
 impl Chart {
-    pub(super) fn new(
-        id: &'static str,
-        title: &'static str,
-        summary: String,
-        values: Vec<Value>,
-    ) -> Self {
-        let end = axis_end(values.iter().map(|value| value.count).max().unwrap_or(0));
-        let slot = 1.0 / values.len() as f64;
-        let bars = values.into_iter().enumerate().map(|(n, value)| {
-            let height = (value.count as f64 / end as f64).max(HEIGHT_MIN / 100.0);
-            Bar {
-                x: percent((n as f64 + (1.0 - FILL) / 2.0) * slot),
-                y: percent(1.0 - height),
-                width: percent(FILL * slot),
-                height: percent(height),
-                value,
-            }
+    /// The end of the vertical axis: the next of 2, 4, 6, 8, 10, 20, 40 and so on. Its half is a
+    /// whole number.
+    fn axis_end(&self) -> u64 {
+        let max = self.bars.iter().map(|bar| bar.count).max().unwrap_or(0);
+        let powers = (0..u64::MAX.ilog10()).map(|power| 10_u64.pow(power));
+        let mut ends = powers.flat_map(|power| [2, 4, 6, 8, 10].map(|step| step * power));
+        ends.find(|end| *end >= max).unwrap_or(max)
+    }
+
+    /// The horizontal lines: position and label.
+    pub(super) fn levels(&self) -> [(&'static str, u64); 3] {
+        let end = self.axis_end();
+        [("0%", end), ("50%", end / 2), ("100%", 0)]
+    }
+
+    /// The bars that are not 0, each with its x, y, width and height.
+    pub(super) fn shapes(&self) -> Vec<(&Bar, [String; 4])> {
+        let (end, slot) = (self.axis_end() as f64, 1.0 / self.bars.len() as f64);
+        let shown = self.bars.iter().enumerate().filter(|(_, b)| b.count > 0);
+        let shapes = shown.map(|(n, bar)| {
+            let x = (n as f64 + (1.0 - FILL) / 2.0) * slot;
+            let height = (bar.count as f64 / end).max(HEIGHT_MIN);
+            (bar, [x, 1.0 - height, FILL * slot, height].map(percent))
         });
-        let levels = [(0.0, end), (0.5, end / 2), (1.0, 0)];
-        Self {
-            id,
-            title,
-            summary,
-            bars: bars.filter(|bar| bar.value.count > 0).collect(),
-            levels: levels.map(|(y, count)| (percent(y), count)).into(),
-            ticks: Vec::new(),
-            unknown: None,
-        }
+        shapes.collect()
     }
 }

@@ -1,20 +1,18 @@
 //! Plots of mints and failures from the audit trail, and of the time until tokens expire.
 
-use std::collections::BTreeMap;
-
 use askama::Template;
 use axum::response::Response;
 use evermint_core::audit::{AuditEvent, MintEnd, Trail};
 use evermint_core::state::State;
 use evermint_core::time::{UnixMs, millis};
 use evermint_process::duration::Time;
-use evermint_proto::{Method as _, v1};
+use evermint_proto::v1;
 use evermint_report::page::span;
 
-use super::chart::{Chart, Value, percent};
-use crate::html::sheet::Group;
-use crate::html::{Frame, html};
-use crate::visit::{Refusal, Visit};
+use super::chart::{Bar, Chart, percent};
+use crate::html::table::Group;
+use crate::html::{Class as _, Frame, html};
+use crate::visit::{Refusal, Visit, Workspaces};
 
 const MINUTE: u64 = 60_000;
 const HOUR: u64 = 60 * MINUTE;
@@ -61,19 +59,17 @@ pub(crate) async fn show(visit: Visit) -> Result<Response, Refusal> {
             charts: Vec::new(),
         };
         if visit.may_audit() {
-            page.periods.extend(PERIODS.map(|(name, ..)| Group {
-                name: name.to_owned(),
-                link: visit.with(&[("period", name)]),
-                tone: "",
-                is_chosen: name == chosen.0,
-                count: None,
-            }));
+            for (name, ..) in PERIODS {
+                let link = visit.with(&[("period", name)]);
+                page.periods
+                    .push(Group::variant(name.to_owned(), link, name == chosen.0));
+            }
             page.charts.extend(mints(&state, now, chosen));
         }
         page.charts.push(expiry(visit, &state, now));
         html(&page)
     };
-    visit.scan(page).await
+    Ok(visit.scan(page).await?)
 }
 
 /// The charts of mints that succeeded, and of those that failed.
@@ -87,13 +83,10 @@ fn mints(state: &State, now: UnixMs, (period, length, step): (&str, u64, u64)) -
         if record.trail == Trail::Routine {
             oldest.get_or_insert(age);
         }
-        let bar = counts.get_mut((age / step) as usize);
-        if let (
-            AuditEvent::Mint {
-                end, unrecorded, ..
-            },
-            Some([minted, failed]),
-        ) = (&record.event, bar)
+        if let AuditEvent::Mint {
+            end, unrecorded, ..
+        } = &record.event
+            && let Some([minted, failed]) = counts.get_mut((age / step) as usize)
         {
             *minted += u64::from(matches!(end, MintEnd::Committed(_)));
             *failed += u64::from(matches!(end, MintEnd::Failed(_) | MintEnd::InDoubt));
@@ -116,7 +109,7 @@ fn mints(state: &State, now: UnixMs, (period, length, step): (&str, u64, u64)) -
     ];
     std::array::from_fn(|column| {
         let (id, title, tone) = charts[column];
-        let values = (0..length / step).rev().map(|n| Value {
+        let bars = (0..length / step).rev().map(|n| Bar {
             label: format!("{} to {}", ago((n + 1) * step), ago(n * step)),
             count: counts[n as usize][column],
             tone,
@@ -140,26 +133,23 @@ fn mints(state: &State, now: UnixMs, (period, length, step): (&str, u64, u64)) -
                 .map(|(x, side, ms)| (percent(x), side, ago(ms)))
                 .into(),
             unknown: known.map(|age| percent(1.0 - age as f64 / length as f64)),
-            ..Chart::new(id, title, summary, values.collect())
+            id,
+            title,
+            summary,
+            bars: bars.collect(),
         }
     })
 }
 
 /// The chart of the remaining lifetimes of the tokens that the user may see.
 fn expiry(visit: &Visit, state: &State, now: UnixMs) -> Chart {
-    let (mut counts, mut readable) = ([0_u64; CLASSES.len()], BTreeMap::new());
+    let readable = Workspaces::for_method::<v1::ListRefreshesRequest>(&visit.caller);
+    let mut counts = [0_u64; CLASSES.len()];
     let credentials = state
         .credentials_of_named_providers()
         .chain(state.connections_expiring(now..=UnixMs(u64::MAX)));
-    for credential in credentials {
-        let workspace = &credential.workspace;
-        let may = || {
-            visit
-                .caller
-                .may(v1::ListRefreshesRequest::PATH, Some(workspace))
-        };
-        let end = credential.value.as_ref().and_then(|value| value.expires_at);
-        let Some(end) = end.filter(|_| *readable.entry(workspace).or_insert_with(may)) else {
+    for credential in credentials.filter(|c| readable.contains(&c.workspace)) {
+        let Some(end) = credential.value.as_ref().and_then(|value| value.expires_at) else {
             continue;
         };
         let left = end.0.saturating_sub(now.0);
@@ -171,17 +161,14 @@ fn expiry(visit: &Visit, state: &State, now: UnixMs) -> Chart {
         }
     }
 
-    let values = CLASSES
-        .iter()
-        .zip(counts)
-        .map(|((end, label), count)| Value {
-            label: match *end {
-                0 | u64::MAX => (*label).to_owned(),
-                _ => format!("within {label}"),
-            },
-            count,
-            tone: if *end == 0 { "bad" } else { "good" },
-        });
+    let bars = CLASSES.iter().zip(counts).map(|((end, label), count)| Bar {
+        label: match *end {
+            0 | u64::MAX => (*label).to_owned(),
+            _ => format!("within {label}"),
+        },
+        count,
+        tone: if *end == 0 { "bad" } else { "good" },
+    });
     let total: u64 = counts.iter().sum();
     let summary = format!(
         "{total} tokens have an expiry, and {} of them have expired. Idle connections are left out.",
@@ -192,7 +179,11 @@ fn expiry(visit: &Visit, state: &State, now: UnixMs) -> Chart {
     let ticks = ticks.map(|(n, (_, label))| (middle(n), "middle", (*label).to_owned()));
     Chart {
         ticks: ticks.collect(),
-        ..Chart::new("expiry", "Time to expiry", summary, values.collect())
+        unknown: None,
+        id: "expiry",
+        title: "Time to expiry",
+        summary,
+        bars: bars.collect(),
     }
 }
 

@@ -54,6 +54,11 @@ async fn an_operator_does_the_daily_work_in_the_console_over_tls() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_operator_recovers_from_mistakes_and_sees_what_fails() {
+    browse("mistakes").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_console_finds_one_of_100_000_users() {
     browse("crowd").await;
 }

@@ -33,9 +33,12 @@ const scenes = {
     await rows.nth(2).waitFor();
     const states = await rows.locator(".state").allInnerTexts();
     assert.deepEqual(states, ["needs-reauthorization", "retrying", "fresh"]);
+    // A credential that has never had a token is a problem, too.
+    await page.getByRole("link", { name: "Problems 2" }).waitFor();
+    await page.getByText(/jira\/\w+ is retrying.*To do:/).waitFor();
     const minted = await rows.locator("[data-name='last mint']").allInnerTexts();
-    assert.match(minted.join("|"), /^(now|.+ ago)\|\|(now|.+ ago)$/);
-    assert.match(await page.title(), /^\(1\) /);
+    assert.match(minted.join("|"), /^(now|.+ ago)\|-\|(now|.+ ago)$/);
+    assert.match(await page.title(), /^\(2\) /);
     await page.locator("#live.good").waitFor();
     await picture(page, "overview", desktop, "light");
     await isAccessible(page);
@@ -51,7 +54,7 @@ const scenes = {
     await other.keyboard.press("ArrowDown");
     await other.keyboard.press("Enter");
     await other.getByText("generation 1 (").waitFor();
-    await other.getByRole("button", { name: "Mint now …" }).click();
+    await other.getByRole("link", { name: "Mint now …" }).click();
     await isAccessible(other);
     await other.getByRole("button", { name: "Mint now", exact: true }).click();
     await other.getByText("generation 2 (").waitFor();
@@ -77,6 +80,19 @@ const scenes = {
     await page.getByRole("link", { name: "Sign in at 127.0.0.1" }).click();
     await page.getByText("oidc:alice", { exact: true }).waitFor();
     assert.equal(page.url(), url);
+
+    // The replica forgets the session, as in a restart, while a form is being filled in.
+    await page.goto(`${url}sandbox/new`);
+    await page.getByLabel("Name", { exact: true }).fill("typed");
+    const other = await page.context().newPage();
+    await other.goto(url);
+    await other.getByRole("button", { name: "Sign out" }).click();
+    await other.getByRole("heading", { name: "Sign in" }).waitFor();
+    await page.getByRole("button", { name: "Create sandbox" }).click();
+    await page.getByRole("link", { name: "Sign in at 127.0.0.1" }).click();
+    await page.getByRole("alert").getByText("send the form again").waitFor();
+    await page.getByRole("button", { name: "Create sandbox" }).click();
+    await page.getByText("Created sandbox typed").waitFor();
   },
 
   // 10,000 static credentials, behind a login.

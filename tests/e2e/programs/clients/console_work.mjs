@@ -188,18 +188,27 @@ async function makeHistory() {
   }
 }
 
+async function registerApp() {
+  const registered = await post(`${idp}/reg`, {
+    redirect_uris: [`${api}/connect/callback`],
+    grant_types: ["authorization_code", "refresh_token"],
+    token_endpoint_auth_method: "client_secret_post",
+    scope: scopes,
+  });
+  return { "Token endpoint": `${idp}/token`, client_id: registered.client_id, client_secret: registered.client_secret };
+}
+
 const scenes = {
   async daily(page) {
-    const registered = await post(`${idp}/reg`, {
-      redirect_uris: [`${api}/connect/callback`],
-      grant_types: ["authorization_code", "refresh_token"],
-      token_endpoint_auth_method: "client_secret_post",
-      scope: scopes,
-    });
-    const app = { "Token endpoint": `${idp}/token`, client_id: registered.client_id, client_secret: registered.client_secret };
+    const app = await registerApp();
     await addProvider(page, app);
     await addConnector(page, app);
     await addSandboxAndClient(page);
+
+    await open(page, "Clients");
+    await inspect(page);
+    await open(page, "Sandboxes");
+    await inspect(page);
 
     await open(page, "Audit");
     await inspect(page, "audit");
@@ -213,6 +222,71 @@ const scenes = {
     const bar = await page.locator("#mints rect.good").first().boundingBox();
     assert.ok(bar.width > 1 && bar.height > 1);
     await inspect(page, "plots");
+  },
+
+  async mistakes(page) {
+    // The issuer refuses the code of a login. The form returns with its values.
+    const app = await registerApp();
+    await page.goto(`${url}/provider/new?type=generic-oauth2`);
+    const values = { Name: "crm", "Authorization endpoint": loginPage, ...app, Scopes: scopes };
+    await fill(page, { ...values, client_secret: "mistyped" });
+    await press(page, "Log in and add");
+    await page.getByRole("alert").getByText("invalid_client").waitFor();
+    await fill(page, { client_secret: app.client_secret });
+    await press(page, "Log in and add");
+    await note(page, "Provider crm has a fresh token");
+
+    // Another tab adds a label while the settings are open.
+    await open(page, "Settings and secrets");
+    assert.equal(await page.getByLabel("client_id", { exact: true }).inputValue(), app.client_id);
+    const other = await page.context().newPage();
+    await other.goto(`${url}/provider/edit?provider=crm`);
+    await other.getByText("More options").click();
+    await fill(other, { Labels: "team=sales" });
+    await press(other, "Save");
+    await note(other, "Saved");
+    await other.close();
+    await press(page, "Save");
+    await page.getByText("Somebody has changed this").last().waitFor();
+    await inspect(page);
+    await press(page, "Save");
+    await note(page, "Saved");
+    await page.getByText("team=sales").waitFor();
+
+    await post(`${api}/v1/sandboxes`, { name: "box" });
+    await page.goto(`${url}/sandbox/attach?sandbox=box`);
+    await fill(page, { "Allowed requests": "everything" });
+    await press(page, "Attach");
+    await page.locator("textarea[aria-invalid] + small").getByText("Allowed requests: entry 1").waitFor();
+
+    // The issuer refuses a revocation, and fails for a new provider.
+    const config = { client_id: "unknown", authorization_endpoint: loginPage };
+    const refresh = { token_url: `${idp}/token`, revoke_url: `${idp}/token/revocation` };
+    await post(`${api}/v1/connectors`, { name: "calendar", type: "generic-oauth2", config, refresh });
+    await post(`${api}/v1/connectors/calendar/connections:import`, { grants: [{ user: "ana", refresh_token: "r" }] });
+    await page.goto(`${url}/connection/delete?connector=calendar&user=ana`);
+    await press(page, "Delete connection");
+    await note(page, "Deleted the connection of ana");
+    await post(`${idp}/admin/fault`, { client: "cc-post", mode: "status", status: 500 });
+    await post(`${api}/v1/providers`, {
+      name: "billing",
+      type: "generic-oauth2",
+      config: { client_id: "cc-post" },
+      credentials: { client_secret: { value: "cc-post-secret" } },
+      refresh: { strategy: "oauth2-client-credentials", token_url: `${idp}/token` },
+    });
+    await open(page, "Credentials");
+    await page.getByText("1 problem needs attention").waitFor();
+    await page.getByText("may still be valid; calendar of ana").waitFor();
+    await inspect(page);
+    await open(page, "Show the credential");
+    await page.getByText("client_id=cc-post").waitFor();
+    await inspect(page);
+
+    await page.goto(`${url}/provders`);
+    await page.getByText("no such page").waitFor();
+    await open(page, "Providers");
+    await inspect(page);
   },
 
   async crowd(page) {
@@ -262,7 +336,7 @@ try {
   context.on("dialog", (dialog) => problems.push(`a script of a user ran: ${dialog.message()}`));
   // Violations of the content security policy are errors on the console, and so are the pages of refused forms.
   context.on("console", (message) => {
-    if (message.type() === "error" && !/status of (400|410)/.test(message.text())) problems.push(message.text());
+    if (message.type() === "error" && !/status of (400|404|409|410)/.test(message.text())) problems.push(message.text());
   });
   const page = await context.newPage();
   await page.goto(url);

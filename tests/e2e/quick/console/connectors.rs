@@ -9,7 +9,8 @@ use super::replica::Replica;
 pub(super) async fn create(replica: &Replica, users: &[&str]) {
     let issuer = &replica.issuer.url;
     let connector = json!({
-        "name": "calendar", "type": "generic-oauth2", "refresh": {"token_url": format!("{issuer}/token")},
+        "name": "calendar", "type": "generic-oauth2",
+        "refresh": {"token_url": format!("{issuer}/token"), "revoke_url": format!("{issuer}/refusing")},
         "config": {"client_id": "app", "authorization_endpoint": format!("{issuer}/authorize")},
     });
     replica.post("/v1/connectors", connector).await;
@@ -107,7 +108,10 @@ async fn an_editor_manages_a_connector_and_a_user_whose_id_stays_text() {
         replica.get("/v1/clients/app").await["client"]["connector"],
         "calendar"
     );
-    admin.get("/clients").await.shows(200, "app calendar");
+    admin
+        .get("/clients")
+        .await
+        .shows(200, "app users of connector calendar");
 
     admin
         .send(&question, &[])

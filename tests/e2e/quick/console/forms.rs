@@ -41,6 +41,14 @@ async fn an_editor_manages_a_sandbox() {
         ("attachment.access", "read-only"),
         ("attachment.rules", "POST /v1/a\r\nPOST /v1/b"),
     ];
+    let mistyped = [("attachment.rules", "POST /v1/a\r\neverything")];
+    let refused = admin.submit(&page.target("Attach"), &mistyped).await;
+    let at_field = refused.between("id=\"about-attachment.rules\"", "</small>");
+    assert!(
+        at_field.contains("Allowed requests: entry 2 "),
+        "{at_field}"
+    );
+
     let page = admin.submit(&page.target("Attach"), &terms).await;
     page.shows(200, "Attached llm");
     let change = "/sandbox/attach?sandbox=box&provider=llm";
@@ -107,7 +115,6 @@ async fn a_new_secret_is_shown_once_however_often_its_form_is_sent() {
     };
     assert!(read(&first, "crm").await);
 
-    // A second rotation would end the first secret.
     let form = admin.get("/client/rotate?client=ci").await;
     let mut pages = join_all([(); 4].map(|()| admin.send(&form, &[]))).await;
     pages.sort_by_key(|page| page.status);
@@ -115,6 +122,15 @@ async fn a_new_secret_is_shown_once_however_often_its_form_is_sent() {
     assert_eq!(statuses, [200, 410, 410, 410]);
     let second = pages[0].secret();
     assert!(read(&first, "crm").await && read(&second, "crm").await);
+
+    // Whoever has lost a new secret rotates again, and the secret in use lasts.
+    let rotate = "/client/rotate?client=ci";
+    admin
+        .submit(rotate, &[("keep_old_ms", "")])
+        .await
+        .shows(400, "must not be empty");
+    admin.submit(rotate, &[]).await.secret();
+    assert!(read(&first, "crm").await);
 
     let (form, stale) = (
         admin.get("/client/edit?client=ci").await,
@@ -146,12 +162,11 @@ async fn a_long_list_has_pages_and_a_search() {
     join_all((0..105).map(create)).await;
     let admin = replica.admin().await;
     let first = admin.get("/sandboxes").await;
-    let second = admin
-        .get(&first.shows(200, "1 to 100 of 105").target("Next"))
-        .await;
-    let both = first.text() + &second.shows(200, "101 to 105 of 105").text();
+    assert_eq!(first.text().matches("task-").count(), 100);
+    let second = admin.get(&first.target("Next")).await;
+    let both = first.text() + &second.text();
     assert!((0..105).all(|n| both.matches(&format!("task-{n:03}")).count() == 1));
-    let found = admin.get("/sandboxes?q=TASK-10&from=100").await;
+    let found = admin.get("/sandboxes?q=TASK-10").await;
     assert_eq!(found.text().matches("task-").count(), 5);
     let ended = admin.get("/sandboxes?q=ended").await;
     let calls = ended.target("Calls of an earlier sandbox with this name");
@@ -189,7 +204,7 @@ async fn a_backend_is_created_and_changed_without_becoming_a_reader() {
     let changed = admin
         .submit("/client/edit?client=app", &[("add_credentials", "wiki")])
         .await;
-    changed.shows(200, "reads no token");
+    changed.shows(200, "nothing; attaches provider wiki");
 
     let stored = replica.get("/v1/clients/app").await["client"].take();
     assert_eq!(stored["backend"]["providers"], serde_json::json!(["wiki"]));
@@ -197,4 +212,46 @@ async fn a_backend_is_created_and_changed_without_becoming_a_reader() {
         stored["credentials"].as_array().is_none_or(Vec::is_empty),
         "{stored}"
     );
+}
+
+#[tokio::test]
+async fn a_search_examines_a_limited_number_of_sandboxes_and_finds_a_whole_name_at_once() {
+    let replica = Replica::start().await;
+    let create = |n| replica.post("/v1/sandboxes", json!({"name": format!("task-{n}")}));
+    for batch in 0..20 {
+        join_all((batch * 100..(batch + 1) * 100).map(create)).await;
+    }
+    replica
+        .post("/v1/sandboxes", json!({"name": "the-newest"}))
+        .await;
+    let admin = replica.admin().await;
+
+    let first = admin.get("/sandboxes?q=newest").await;
+    first.shows(200, "Only 2000 sandboxes were searched");
+    admin.get(&first.target("Next")).await.target("the-newest");
+    admin
+        .get("/sandboxes?q=the-newest")
+        .await
+        .target("the-newest");
+}
+
+#[tokio::test]
+async fn a_form_that_is_sent_again_keeps_what_somebody_else_has_changed() {
+    let replica = Replica::start().await;
+    let admin = replica.admin().await;
+    replica.provider("default", "crm").await;
+    let settings = "/provider/edit?provider=crm";
+    let form = admin.get(settings).await;
+    admin
+        .submit(settings, &[("labels", "team=a")])
+        .await
+        .shows(200, "Saved");
+
+    let key = [("secret.KEY", "a-new-key")];
+    let refused = admin.send(&form, &key).await;
+    refused.shows(409, "Somebody has changed this");
+    admin.send(&refused, &key).await.shows(200, "Saved");
+
+    let stored = replica.get("/v1/providers/crm").await;
+    assert_eq!(stored["provider"]["labels"], json!({"team": "a"}));
 }

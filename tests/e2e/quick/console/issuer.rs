@@ -51,6 +51,16 @@ impl Issuer {
             .route("/keys", get(move || async { Json(keys) }))
             .route("/authorize", get(authorize))
             .route("/token", post(token))
+            .route("/down", post(async || StatusCode::INTERNAL_SERVER_ERROR))
+            .route(
+                "/refusing",
+                post(async || {
+                    (
+                        StatusCode::BAD_REQUEST,
+                        Json(json!({"error": "unsupported_token_type"})),
+                    )
+                }),
+            )
             .with_state(Arc::clone(&issuer));
         tokio::spawn(async move { axum::serve(listener, routes).await });
         issuer

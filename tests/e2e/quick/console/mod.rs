@@ -8,6 +8,7 @@ mod issuer;
 mod keyless;
 mod materials;
 mod parity;
+mod problems;
 mod providers;
 mod replica;
 mod safety;

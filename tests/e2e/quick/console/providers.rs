@@ -264,3 +264,27 @@ async fn a_new_object_is_created_in_the_typed_workspace() {
     let created = admin.send(&switched, &[("providers", "billing")]).await;
     created.shows(200, "acme").shows(200, "box");
 }
+
+#[tokio::test]
+async fn a_login_that_fails_at_the_code_exchange_returns_to_its_form() {
+    let replica = Replica::start().await;
+    let (issuer, admin) = (&replica.issuer.url, replica.admin().await);
+    let (token_url, page) = (format!("{issuer}/token"), format!("{issuer}/authorize"));
+    let values = [
+        ("name", "crm"),
+        ("token_url", &token_url),
+        ("config.authorization_endpoint", &page),
+        ("material.client_id", "app"),
+        ("secret.client_secret", "a-wrong-secret"),
+    ];
+
+    let form = admin
+        .submit("/provider/new?type=generic-oauth2", &values)
+        .await;
+    assert!(!form.shows(200, "invalid_client").html.contains("a-wrong"));
+
+    let added = admin
+        .send(&form, &[("secret.client_secret", "app-secret")])
+        .await;
+    added.shows(200, "Provider crm has a fresh token");
+}

@@ -248,3 +248,35 @@ async fn a_form_keeps_its_values_but_not_its_secrets_through_a_new_login() {
         .await
         .shows(200, "Added provider typed");
 }
+
+#[tokio::test]
+async fn a_form_of_an_unknown_session_keeps_its_values_for_its_own_browser() {
+    let replica = Replica::start().await;
+    let admin = replica.admin().await;
+    let form = admin.get("/sandbox/new").await;
+
+    // As after a restart, the browser has a cookie that the replica does not know.
+    admin.post("/logout", &[]).await;
+    let login = admin.send(&form, &[("name", "typed")]).await;
+    let (_, to) = login.url.query_pairs().next().unwrap();
+
+    let other = replica.admin().await.get(&to).await;
+    assert_eq!(other.fields()["name"], "");
+    let again = admin
+        .post("/login", &[("token", ADMIN_TOKEN), ("to", &to)])
+        .await;
+    admin
+        .send(&again, &[])
+        .await
+        .shows(200, "Created sandbox typed");
+}
+
+#[tokio::test]
+async fn an_unknown_address_gets_a_page_with_the_menu() {
+    let replica = Replica::start().await;
+    let page = replica.admin().await.get("/provders").await;
+    assert_eq!(
+        page.shows(404, "no such page").target("Providers"),
+        "/providers"
+    );
+}

@@ -1,10 +1,11 @@
 //! The search in the audit trail, and the plots.
 
+use evermint_harness::eventually;
 use futures::future::join_all;
 use serde_json::json;
 
 use super::MARKUP;
-use super::replica::Replica;
+use super::replica::{BOUND, Replica};
 
 #[tokio::test]
 async fn the_sandboxes_of_tasks_do_not_bury_the_recent_security_events() {
@@ -52,7 +53,7 @@ async fn the_audit_trail_is_searched_by_words_kind_and_time() {
         assert_eq!(count(query).await, expected, "{query}");
     }
     let newest = admin.get("/audit?q=task-").await;
-    let both = newest.text() + &admin.get(&newest.target("Older")).await.text();
+    let both = newest.text() + &admin.get(&newest.target("Next")).await.text();
     assert!((0..105).all(|n| both.matches(&format!("task-{n:03}")).count() == 1));
     admin
         .get("/audit?since=yesterday")
@@ -97,4 +98,43 @@ async fn the_plots_count_mints_failures_and_remaining_lifetimes() {
         .get("/plots")
         .await
         .shows(200, "0 tokens have an expiry");
+}
+
+#[tokio::test]
+async fn wrong_sign_ins_appear_once_among_the_recent_events() {
+    let replica = Replica::start().await;
+    let admin = replica.admin().await;
+
+    // A replica collects the refusals of a few seconds in one record.
+    eventually("two refusals are recorded", BOUND, async || {
+        replica
+            .stranger()
+            .post("/login", &[("token", "wrong")])
+            .await;
+        let page = admin.get("/audit?kind=refused").await.text();
+        (page.matches("GetClusterStatus").count() >= 2)
+            .then_some(())
+            .ok_or(page)
+    })
+    .await;
+
+    let page = admin.get("/").await.text();
+    assert_eq!(page.matches("GetClusterStatus").count(), 1, "{page}");
+}
+
+#[tokio::test]
+async fn a_credential_is_found_by_its_workspace_name_and_state() {
+    let replica = Replica::start().await;
+    replica.provider("default", "crm").await;
+    replica.provider("team", "wiki").await;
+    let admin = replica.admin().await;
+    for (query, count) in [
+        ("TEAM+key", 1),
+        ("static", 2),
+        ("cr+static", 1),
+        ("nobody", 0),
+    ] {
+        let page = admin.get(&format!("/?q={query}")).await;
+        page.shows(200, &format!("All {count} Problems 0"));
+    }
 }

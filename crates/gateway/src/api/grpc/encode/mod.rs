@@ -529,7 +529,8 @@ pub(crate) fn settings(settings: &Settings) -> v1::Settings {
     }
 }
 
-pub(crate) fn audit(state: &State, record: &AuditRecord) -> v1::AuditRecord {
+/// An audit record as the API returns it.
+pub fn audit(state: &State, record: &AuditRecord) -> v1::AuditRecord {
     use v1::audit_record::Event;
     use v1::mint_event::End;
     let event = match &record.event {
