@@ -337,17 +337,11 @@ fn route(stored: v1::SetRouteRequest) -> Route {
 }
 
 fn identity(stored: v1::IdentityLogin) -> Identity {
-    let v1::IdentityLogin {
-        issuer,
-        audience,
-        claims,
-        require_workspace,
-    } = stored;
     Identity {
-        issuer,
-        audience,
-        claims,
-        require_workspace,
+        issuer: stored.issuer,
+        audience: stored.audience,
+        claims: stored.claims,
+        require_workspace: stored.require_workspace,
     }
 }
 

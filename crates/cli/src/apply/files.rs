@@ -16,6 +16,7 @@ use serde::Serialize;
 use super::format::Document;
 use super::secrets::{Secrets, resolve};
 use super::{request, schema};
+use crate::common::output_file::directory;
 
 /// Room for the largest workspace in one file.
 const LIMITS: Limits = Limits {
@@ -371,11 +372,6 @@ impl Files {
         let place = place(file, line_of(&node, &field));
         self.problems.push(format!("{place}: {name}: {problem}"));
     }
-}
-
-fn directory(file: &Path) -> &Path {
-    let parent = file.parent().filter(|dir| !dir.as_os_str().is_empty());
-    parent.unwrap_or(Path::new("."))
 }
 
 /// Adds a file, or the YAML files below a directory in the order of their names. Hidden ones are

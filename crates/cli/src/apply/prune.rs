@@ -4,7 +4,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, Result};
-use evermint_process::stdio::note;
 
 use evermint_proto::v1;
 use tonic::Code;
@@ -81,7 +80,6 @@ pub(super) async fn plan(files: &Files, set: &str, client: &ClientContext) -> Re
         return Err(refusal(&problems));
     }
 
-    note_objects_without_set(files, set, &stored, &renamed);
     Ok(Pruning {
         left_alone: left_alone_warnings(files, set, &stored, &obsolete, &renamed),
         routes: routes_of_kept_providers(&stored, &obsolete),
@@ -203,31 +201,6 @@ fn left_alone_warnings(
     });
 
     left_alone.collect()
-}
-
-/// Explains why nothing is pruned if the set is still empty, and the workspaces have objects that
-/// belong to no set.
-fn note_objects_without_set(
-    files: &Files,
-    set: &str,
-    stored: &Stored,
-    renamed: &BTreeSet<ObjectName>,
-) {
-    let unowned = stored
-        .iter()
-        .filter(|(name, object)| {
-            object.set.is_empty()
-                && files.workspaces.contains(&name.workspace)
-                && !files.objects.contains_key(*name)
-                && !renamed.contains(*name)
-        })
-        .count();
-    if unowned > 0 && stored.values().all(|object| object.set != set) {
-        note(&format!(
-            "note: --prune skips the objects that belong to no set ({unowned}); --adopt adds \
-             declared objects to this set"
-        ));
-    }
 }
 
 /// Reads the objects of all workspaces if the caller may, because any workspace can use a profile

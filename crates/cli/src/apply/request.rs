@@ -9,8 +9,8 @@ use evermint_proto::v1;
 use evermint_proto::v1::create_client_request::Login;
 
 use super::format::{
-    Attached, Attachment, Client, Connector, Identity, Provider, Receiver, Refresh, Refreshes,
-    Route, Sandbox, SecretRef, Webhook,
+    Attached, Client, Connector, Identity, Provider, Receiver, Refresh, Refreshes, Route, Sandbox,
+    SecretRef, Webhook,
 };
 use super::secrets::Secrets;
 use crate::refresh::replay_policy;
@@ -263,21 +263,20 @@ fn identity(given: Identity) -> v1::IdentityLogin {
 }
 
 fn attachment(given: Attached) -> v1::Attachment {
-    let given = match given {
-        Attached::Whole(name) => Attachment {
-            name,
+    match given {
+        Attached::Whole(provider) => v1::Attachment {
+            provider,
             ..Default::default()
         },
-        Attached::Restricted(given) => given,
-    };
-    v1::Attachment {
-        provider: given.name,
-        narrow: given.narrow,
-        variables: given.variables,
-        access: given.access,
-        rules: given.allow,
-        deny_rules: given.deny,
-        derived: None,
+        Attached::Restricted(given) => v1::Attachment {
+            provider: given.name,
+            narrow: given.narrow,
+            variables: given.variables,
+            access: given.access,
+            rules: given.allow,
+            deny_rules: given.deny,
+            derived: None,
+        },
     }
 }
 

@@ -13,10 +13,13 @@ use evermint_report::words::text_or;
 
 use super::files::{Files, Kind, ObjectName};
 use crate::common::context::ClientContext;
-use crate::common::{PAGE, all_pages};
+use crate::common::{PAGE, all_pages, queries};
 use crate::refresh::mint_outcome::has_cause;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
+
+/// The most providers of a workspace that are read one by one.
+const SINGLE_READS_MAX: usize = 20;
 
 /// Waits until each declared credential has a token or was refused, at most for `bound`, and
 /// returns the exit code.
@@ -68,18 +71,7 @@ async fn credentials_without_token(
 ) -> Result<Vec<(ObjectName, v1::RefreshStatus)>> {
     let mut waiting = Vec::new();
     for workspace in files.workspaces.iter().filter(|name| !name.is_empty()) {
-        let request = |page_token| v1::ListRefreshesRequest {
-            workspace: workspace.clone(),
-            page_size: PAGE,
-            page_token,
-            consistent: true,
-            ..Default::default()
-        };
-        for status in all_pages(client, request, |page| {
-            (page.refreshes, page.next_page_token)
-        })
-        .await?
-        {
+        for status in refreshes_in(workspace, files, client).await? {
             let name = ObjectName {
                 workspace: workspace.clone(),
                 kind: Kind::Provider,
@@ -94,4 +86,35 @@ async fn credentials_without_token(
         }
     }
     Ok(waiting)
+}
+
+/// The refreshes of at least the declared providers of a workspace, which may have many others.
+async fn refreshes_in(
+    workspace: &str,
+    files: &Files,
+    client: &ClientContext,
+) -> Result<Vec<v1::RefreshStatus>> {
+    let is_provider =
+        |name: &&ObjectName| name.kind == Kind::Provider && name.workspace == workspace;
+    let declared = Vec::from_iter(files.objects.keys().filter(is_provider));
+    if declared.len() > SINGLE_READS_MAX {
+        let request = |page_token| v1::ListRefreshesRequest {
+            workspace: workspace.to_owned(),
+            page_size: PAGE,
+            page_token,
+            consistent: true,
+            ..Default::default()
+        };
+        return all_pages(client, request, |page| {
+            (page.refreshes, page.next_page_token)
+        })
+        .await;
+    }
+
+    let mut refreshes = Vec::new();
+    for provider in declared {
+        let found = queries::find_refreshes(client, workspace, &provider.name, "").await?;
+        refreshes.extend(found.unwrap_or_default());
+    }
+    Ok(refreshes)
 }

@@ -3,6 +3,7 @@
 use anyhow::Result;
 use evermint_core::labels::Labels;
 use evermint_proto::v1;
+use tonic::Code;
 
 use super::context::ClientContext;
 use super::{ListArgs, PAGE, all_pages};
@@ -23,12 +24,51 @@ pub async fn statuses(
     client.gateways.read(request).await
 }
 
-pub async fn provider(
+/// Like a consistent [`statuses`] in any workspace, but `None` if there is no such provider.
+pub(crate) async fn find_refreshes(
+    client: &ClientContext,
+    workspace: &str,
+    provider: &str,
+    key: &str,
+) -> Result<Option<Vec<v1::RefreshStatus>>> {
+    let request = v1::GetRefreshStatusRequest {
+        workspace: workspace.to_owned(),
+        provider: provider.to_owned(),
+        credential_key: key.to_owned(),
+        consistent: true,
+    };
+    let found = client.gateways.read_unless(Code::NotFound, request).await?;
+    Ok(found.map(|found| found.refreshes))
+}
+
+pub(crate) async fn provider(
+    name: &str,
+    consistent: bool,
+    client: &ClientContext,
+) -> Result<v1::Provider> {
+    let response = provider_response(name, consistent, client).await?;
+    Ok(response.provider.unwrap_or_default())
+}
+
+pub(crate) async fn provider_response(
     name: &str,
     consistent: bool,
     client: &ClientContext,
 ) -> Result<v1::GetProviderResponse> {
     let request = v1::GetProviderRequest {
+        workspace: client.workspace.clone(),
+        name: name.to_owned(),
+        consistent,
+    };
+    client.gateways.read(request).await
+}
+
+pub(crate) async fn connector(
+    name: &str,
+    consistent: bool,
+    client: &ClientContext,
+) -> Result<v1::GetConnectorResponse> {
+    let request = v1::GetConnectorRequest {
         workspace: client.workspace.clone(),
         name: name.to_owned(),
         consistent,
