@@ -92,7 +92,7 @@ pub async fn run(args: DevArgs) -> Result<ExitCode> {
         .tempdir()
         .context("cannot create a temporary directory")?;
     let home = temporary.path();
-    log_to_file(&home.join("dev.log"), LOG_FILTER)?;
+    log_to_file(&home.join("dev.log"))?;
     let mut stop = Stop::new()?;
     note("starting three replicas, a test issuer and an agent …");
     let started = tokio::select! {
@@ -143,11 +143,9 @@ impl Demo {
     async fn start(home: &Path) -> Result<Self> {
         let events = Events::new();
 
-        // Only the hidden option `--data` can name a directory that has the key of an earlier run.
-        let was_used = home.join("kek").exists();
         let cluster = DemoCluster::start(home).await?;
         let urls = cluster.urls();
-        let issuer = setup::start(&urls, was_used).await?;
+        let issuer = setup::start(&urls).await?;
         let calls = ModelCalls::start(&urls, home.join("agent")).await?;
         let console = cluster.members[0].console();
         Ok(Self {
@@ -273,11 +271,11 @@ impl Demo {
     }
 }
 
-fn log_to_file(path: &Path, filter: &str) -> Result<()> {
+fn log_to_file(path: &Path) -> Result<()> {
     let file =
         std::fs::File::create(path).with_context(|| format!("cannot write {}", path.display()))?;
     tracing_subscriber::fmt()
-        .with_env_filter(filter)
+        .with_env_filter(LOG_FILTER)
         .with_ansi(false)
         .with_writer(Mutex::new(file))
         .try_init()

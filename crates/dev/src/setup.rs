@@ -82,8 +82,7 @@ pub(super) fn commands(home: &Path, urls: &[String], console: &str) -> Result<St
 }
 
 /// Starts the issuer, and registers everything through the cluster's API as an operator would.
-/// `was_used` says that the cluster has the data of an earlier run.
-pub(super) async fn start(urls: &[String], was_used: bool) -> Result<Running> {
+pub(super) async fn start(urls: &[String]) -> Result<Running> {
     let issuer = Issuer::start(Config {
         policy: Policy {
             access_ttl: TOKEN_LIFETIME,
@@ -99,10 +98,6 @@ pub(super) async fn start(urls: &[String], was_used: bool) -> Result<Running> {
         deadline: Time::secs(30),
         ..ClientArgs::default()
     })?;
-    if was_used {
-        let cleared = clear(&gateways).await;
-        cleared.context("cannot delete the objects of an earlier run")?;
-    }
     for account in &ACCOUNTS {
         register(&issuer, &gateways, account)
             .await
@@ -112,24 +107,6 @@ pub(super) async fn start(urls: &[String], was_used: bool) -> Result<Running> {
         .await
         .context("cannot create the sandbox")?;
     Ok(issuer)
-}
-
-/// Deletes what an earlier run with the same data has registered: its issuer is gone.
-async fn clear(gateways: &Gateways) -> Result<()> {
-    let sandbox = v1::DeleteSandboxRequest {
-        name: SANDBOX.to_owned(),
-        ..Default::default()
-    };
-    gateways.write(sandbox).await?;
-    gateways.write(v1::DeleteRouteRequest::default()).await?;
-    for account in &ACCOUNTS {
-        let provider = v1::DeleteProviderRequest {
-            name: account.provider.to_owned(),
-            ..Default::default()
-        };
-        gateways.write(provider).await?;
-    }
-    Ok(())
 }
 
 /// Registers the account as a client of the issuer and as a provider of the cluster, and starts its
