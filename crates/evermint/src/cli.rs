@@ -393,16 +393,6 @@ async fn dispatch(cli: Cli) -> Result<ExitCode> {
     // The agent only deletes its own sandbox, and shares the terminal with a program.
     client.reports_cluster = !matches!(command, TopCommand::Agent(_));
 
-    if matches!(
-        command,
-        TopCommand::Provider(_)
-            | TopCommand::Connector(_)
-            | TopCommand::Apply(_)
-            | TopCommand::Diff(_)
-    ) {
-        hints::set_takes_provider_inputs();
-    }
-
     let context = || ClientContext::new(&client);
     match command {
         TopCommand::Up(args) => return Box::pin(args.run(&client, &given)).await,

@@ -8,6 +8,7 @@ mod brief_help;
 pub mod cli;
 mod command_groups;
 mod completions;
+
 mod guessed_commands;
 mod host;
 mod long_help;

@@ -224,12 +224,12 @@ def test_a_failure_shows_the_command_and_the_error_of_a_pipe(laptop):
     assert "replica's machine" not in failed.stdout + failed.stderr
 
 
-def test_a_command_gets_a_relative_path_and_its_error_names_a_withheld_variable(laptop):
+def test_a_command_gets_a_relative_path_and_no_secret_variable_unless_it_is_named(laptop):
     laptop.run("""mkdir -p ~/tools; echo made-up-key > ~/tools/ca.crt; touch ~/tools/op; chmod +x ~/tools/op
         printf '#!/bin/sh\\ntest "$OP_SERVICE_ACCOUNT_TOKEN" && cat "$VAULT_CACERT"\\n' > ~/tools/op""")
     create = "cd; OP_SERVICE_ACCOUNT_TOKEN=made-up-secret VAULT_CACERT=tools/ca.crt evermint provider create relative --type openai"
 
     refused = laptop.attempt(f"{create} --from-command ~/tools/op").stderr
-    assert "add --command-env OP_SERVICE_ACCOUNT_TOKEN" in refused
+    assert "--command-env NAME" in refused
     assert "made-up-secret" not in refused
     laptop.run(f"{create} --from-command ~/tools/op --command-env OP_SERVICE_ACCOUNT_TOKEN")

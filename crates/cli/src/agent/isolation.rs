@@ -14,7 +14,7 @@ use evermint_isolation::{
 use evermint_process::exit::advised;
 use evermint_process::stdio::note;
 
-use super::options::{AgentArgs, explained, is_command_line, remedy_for_command};
+use super::options::{AgentArgs, explained, remedy_for_command};
 use crate::common::gateways::ClientArgs;
 use crate::context;
 use crate::personal::ReplicaDirectory;
@@ -245,7 +245,6 @@ impl EnterArgs {
                         let hidden =
                             "if --isolate hides the program or its files, add them with --read";
                         let advice = match remedy_for_command(command, source) {
-                            Some(remedy) if is_command_line(command) => remedy.to_owned(),
                             Some(remedy) => format!("{remedy}; {hidden}"),
                             None => hidden.to_owned(),
                         };

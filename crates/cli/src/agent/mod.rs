@@ -1,7 +1,7 @@
 //! `evermint agent`: adds live tokens to the calls of the programs in a sandbox.
 
 mod call_log;
-mod diagnosis;
+
 mod env;
 mod isolation;
 mod login;
@@ -10,6 +10,7 @@ mod retry;
 mod run;
 mod serve;
 mod task_sandbox;
+mod unattached;
 
 use std::process::ExitCode;
 

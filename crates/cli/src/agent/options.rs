@@ -372,9 +372,6 @@ pub(super) fn explained(error: Error) -> anyhow::Error {
 pub(super) fn remedy_for_command(command: &str, error: &std::io::Error) -> Option<&'static str> {
     let is_path = command.contains('/');
     match error.kind() {
-        ErrorKind::NotFound if is_command_line(command) => Some(
-            "give the program and its arguments as separate words, or put `sh -c` before the quotes",
-        ),
         ErrorKind::NotFound if !is_path => Some("check that the program is in the PATH"),
         ErrorKind::NotFound if Path::new(command).is_file() => Some(
             "the file exists, but not its interpreter; check its #! line, and that it has no Windows line ends",
@@ -382,14 +379,6 @@ pub(super) fn remedy_for_command(command: &str, error: &std::io::Error) -> Optio
         ErrorKind::PermissionDenied => Some("make the file executable"),
         _ => None,
     }
-}
-
-/// Whether a program's name is really a program with its arguments.
-pub(super) fn is_command_line(command: &str) -> bool {
-    let is_program = |word: &str| !word.contains('/') || Path::new(word).is_file();
-    command
-        .split_once(' ')
-        .is_some_and(|(first, _)| is_program(first))
 }
 
 #[cfg(test)]

@@ -19,11 +19,10 @@ use evermint_process::logs::{LogFormat, log_beside_program};
 use evermint_process::stdio::note;
 use tokio::time::timeout;
 
-use super::diagnosis::Diagnosis;
 use super::options::{AgentArgs, SANDBOX, TOKEN, explained, finish};
 use super::retry::retry_failing_commands;
 use super::task_sandbox::TaskSandbox;
-use super::{isolation, login, task_sandbox};
+use super::{isolation, login, task_sandbox, unattached};
 use crate::cluster::health;
 use crate::common::gateways::{ClientArgs, Gateways};
 use crate::common::hints::{self, hint};
@@ -39,8 +38,7 @@ Its environment has placeholders instead of secrets, and the proxy settings, CA 
 base URLs that send its calls through the agent. The agent forwards TERM, HUP, USR1 and USR2, and
 also INT, QUIT and WINCH unless a terminal sends them to COMMAND directly. The exit status is that
 of COMMAND, 128 plus the number of the signal that killed it, or 1 if it could not be started.
-If COMMAND fails, the agent adds up to three lines about its calls. -v shows all of them,
-and the possible causes that the agent cannot see.
+If COMMAND fails, the agent adds up to three lines about its calls. -v shows all of them.
 
 With --provider instead of --sandbox, COMMAND gets a sandbox of its own, which is deleted when it exits.
 COMMAND does not inherit the variables with your Evermint credentials. With --isolate, it also cannot read
@@ -292,59 +290,24 @@ impl AgentRunArgs {
                 _ if self.task.is_requested() => for_temporary_sandbox(finding.text, sandbox),
                 _ => finding.text,
             });
-
-            if let Some(failure) = &finding.api_failure
-                && let Some(diagnosis) = self.diagnosis(agent, client)
-                && let Some(cause) = diagnosis.explain(failure).await
-                && !lines.contains(&cause)
-            {
-                lines.push(cause);
-            }
         }
         lines.truncate(FINDINGS_MAX);
 
+        // A sandbox's own credentials cannot read providers.
         if lines.len() < FINDINGS_MAX
-            && let Some(diagnosis) = self.diagnosis(agent, client)
+            && self.args.uses_operators_login()
+            && let Some(TokenlessCall { host, is_refused }) = agent.last_tokenless_call()
+            && let Some(providers) = unattached::providers_for(&host, agent, client).await
         {
-            lines.extend(self.why_no_token(agent, &diagnosis, sandbox).await);
+            let remedy = self.how_to_attach(sandbox, &providers);
+            lines.push(if is_refused {
+                format!("{host} got no token; to give it one, {remedy}")
+            } else {
+                format!("the last call went to {host} without a token; if it needs one, {remedy}")
+            });
         }
-        let causes = agent.possible_causes();
-        for cause in &causes {
-            tracing::debug!(target: DECISIONS, "possible cause: {cause}");
-        }
-        let is_unexplained = !causes.is_empty();
-        if self.verbose
-            && is_unexplained
-            && let Some(diagnosis) = self.diagnosis(agent, client)
-        {
-            diagnosis.log_missing_routes().await;
-        }
-        lines
-    }
 
-    /// A fault of the set-up that has left the command in `sandbox` without a token.
-    async fn why_no_token(
-        &self,
-        agent: &Agent,
-        diagnosis: &Diagnosis<'_>,
-        sandbox: &str,
-    ) -> Option<String> {
-        if let Some(TokenlessCall { host, is_refused }) = agent.last_tokenless_call() {
-            if let Some(providers) = diagnosis.unattached_providers(&host).await {
-                let remedy = self.how_to_attach(sandbox, &providers);
-                return Some(if is_refused {
-                    format!("{host} got no token; to give it one, {remedy}")
-                } else {
-                    format!(
-                        "the last call went to {host} without a token; if it needs one, {remedy}"
-                    )
-                });
-            }
-            if let Some(line) = diagnosis.server_of_variable(&host).await {
-                return Some(line);
-            }
-        }
-        diagnosis.missing_key(self.task.providers()).await
+        lines
     }
 
     /// How the command in `sandbox` gets one of `providers`.
@@ -357,15 +320,6 @@ impl AgentRunArgs {
             let commands =
                 providers.map(|name| hint!("sandbox attach {} {}", sandbox, name).to_string());
             format!("run {}", Vec::from_iter(commands).join(" or "))
-        }
-    }
-
-    /// `None` if the agent has only a sandbox's credentials, which cannot read providers.
-    fn diagnosis<'a>(&self, agent: &'a Agent, client: &ClientArgs) -> Option<Diagnosis<'a>> {
-        if self.args.uses_operators_login() {
-            Diagnosis::new(agent, client)
-        } else {
-            None
         }
     }
 
@@ -409,12 +363,6 @@ impl AgentRunArgs {
         for login in agent.logins_required() {
             hints::warn(&[login.to_string()]);
         }
-        if self.verbose
-            && let Some(diagnosis) = self.diagnosis(&agent, client)
-        {
-            Box::pin(diagnosis.log_unused_base_urls()).await;
-        }
-
         let mut has_started = true;
         let status = match self.isolation.plan(client, &self.args) {
             Some(isolated) => isolated
@@ -448,17 +396,10 @@ impl AgentRunArgs {
                 note(&text);
             }
         }
-        let ending = match status {
-            Ok(status) if !has_started => Ok(Ending {
-                status,
-                findings: Vec::new(),
-            }),
-            Ok(status) => Ok(Ending {
-                status,
-                findings: Box::pin(self.findings(&agent, sandbox, client, status)).await,
-            }),
-            Err(error) => Err(error),
-        };
+        let mut findings = Vec::new();
+        if has_started && let Ok(status) = status {
+            findings = Box::pin(self.findings(&agent, sandbox, client, status)).await;
+        }
 
         // Programs that the command started may still be running.
         if !agent.shutdown(SHUTDOWN_GRACE).await {
@@ -468,7 +409,10 @@ impl AgentRunArgs {
             );
         }
         finish(exported).await;
-        ending
+        Ok(Ending {
+            status: status?,
+            findings,
+        })
     }
 }
 

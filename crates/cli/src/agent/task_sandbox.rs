@@ -55,11 +55,6 @@ impl TaskSandboxArgs {
         !self.provider.is_empty()
     }
 
-    /// The names of the providers that the options ask for.
-    pub(super) fn providers(&self) -> &[String] {
-        &self.provider
-    }
-
     /// Checks the options, and changes nothing. `None` if they ask for no sandbox.
     pub(super) fn plan(&self, client: &ClientArgs) -> Result<Option<TaskSandbox>> {
         if self.provider.is_empty() {

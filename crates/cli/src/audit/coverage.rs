@@ -6,16 +6,11 @@ use evermint_core::id::Position;
 use evermint_process::exit::advised;
 use evermint_process::stdio::note;
 use evermint_proto::v1;
-use evermint_report::audit::kept_period;
 
 use crate::common::context::ClientContext;
 
 /// The text for a search that has found nothing.
-pub(super) async fn no_match(
-    request: &v1::ListAuditRequest,
-    answer: &v1::ListAuditResponse,
-    client: &ClientContext,
-) -> Result<String> {
+pub(super) fn no_match(request: &v1::ListAuditRequest, answer: &v1::ListAuditResponse) -> String {
     let has_workspace =
         request.only_workspace || !request.provider.is_empty() || !request.user.is_empty();
     let mut text = if has_workspace {
@@ -27,22 +22,10 @@ pub(super) async fn no_match(
         text += &format!(" after position {}", request.since_position);
     }
 
-    let oldest = time_after(0, client).await?.unwrap_or(0);
-    let mut kept_since = [None, None];
-    for (since, anchor) in kept_since
-        .iter_mut()
-        .zip([&answer.anchor, &answer.routine_anchor])
-    {
-        if let Some(dropped) = anchor
-            && dropped.number > 0
-        {
-            *since = time_after(dropped.number, client).await?;
-        }
+    if highest([answer.anchor.clone(), answer.routine_anchor.clone()]) > 0 {
+        text += "; the cluster has dropped its oldest records";
     }
-    Ok(format!(
-        "{text}; the cluster has {}",
-        kept_period(oldest, kept_since)
-    ))
+    text
 }
 
 /// Checks that an export that continues after the record `after` leaves nothing out.
@@ -50,7 +33,12 @@ pub(super) async fn check_continuation(after: u64, client: &ClientContext) -> Re
     if after == 0 {
         return Ok(());
     }
-    let answer = first_after(after, client).await?;
+    let request = v1::ListAuditRequest {
+        since_number: after,
+        limit: 1,
+        ..Default::default()
+    };
+    let answer = client.gateways.read(request).await?;
 
     let dropped = highest([answer.anchor, answer.routine_anchor]);
     if dropped > after {
@@ -83,18 +71,4 @@ fn highest(links: [Option<v1::AuditLink>; 2]) -> u64 {
         .map(|link| link.number)
         .max()
         .unwrap_or(0)
-}
-
-async fn time_after(number: u64, client: &ClientContext) -> Result<Option<u64>> {
-    let answer = first_after(number, client).await?;
-    Ok(answer.records.first().map(|record| record.at_ms))
-}
-
-async fn first_after(number: u64, client: &ClientContext) -> Result<v1::ListAuditResponse> {
-    let request = v1::ListAuditRequest {
-        since_number: number,
-        limit: 1,
-        ..Default::default()
-    };
-    client.gateways.read(request).await
 }

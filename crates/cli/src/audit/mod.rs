@@ -7,6 +7,7 @@
 mod coverage;
 pub mod view;
 
+use std::fmt::Display;
 use std::fs::File;
 use std::io::{BufRead, BufReader, BufWriter, Write};
 use std::path::{Path, PathBuf};
@@ -129,9 +130,7 @@ impl AuditArgs {
                 for file in &files {
                     verify_file(file, &mut chains).with_context(|| file.display().to_string())?;
                 }
-                chains
-                    .finish()
-                    .map_err(|problem| tampering_error(problem.to_string()))?;
+                chains.finish().map_err(tampering_error)?;
                 if chains == Chains::default() {
                     return Err(advised(
                         "nothing was verified, because there is no record",
@@ -165,9 +164,7 @@ impl AuditListArgs {
         let answer = client.gateways.read(request.clone()).await?;
         if !self.follow {
             if answer.records.is_empty() && !client.out.is_for_programs() {
-                return client
-                    .out
-                    .say(&coverage::no_match(&request, &answer, client).await?);
+                return client.out.say(&coverage::no_match(&request, &answer));
             }
             client.out.show_short(&answer)?;
             let last = answer.records.last().map_or(0, |r| r.position);
@@ -228,15 +225,8 @@ async fn for_each_record(
 
 async fn verify(client: &ClientContext) -> Result<()> {
     let mut chains = Chains::default();
-    let end = for_each_record(client, 0, |line| {
-        chains
-            .add(&line)
-            .map_err(|problem| tampering_error(problem.to_string()))
-    })
-    .await?;
-    chains
-        .finish()
-        .map_err(|problem| tampering_error(problem.to_string()))?;
+    let end = for_each_record(client, 0, |line| chains.add(&line).map_err(tampering_error)).await?;
+    chains.finish().map_err(tampering_error)?;
     check_end(&chains.security, end.head, end.anchor)?;
     check_end(&chains.routine, end.routine_head, end.routine_anchor)?;
     client.out.show(&chains)
@@ -259,7 +249,7 @@ fn check_end(
     is_whole.then_some(()).ok_or_else(problem)
 }
 
-fn tampering_error(problem: String) -> anyhow::Error {
+fn tampering_error(problem: impl Display) -> anyhow::Error {
     advised(
         format!("the audit trail is not as it was written: {problem}"),
         "give files in the order of their export, without overlaps; \

@@ -202,8 +202,6 @@ impl ClientCreateArgs {
     fn access(&self) -> Result<v1::CreateClientRequest> {
         let labels = unique(self.label.clone())?;
 
-        // An older replica ignores `backend`. It finds the other fields empty and refuses the
-        // request, instead of creating a client that reads.
         if self.backend {
             return Ok(v1::CreateClientRequest {
                 backend: Some(v1::Backend {
@@ -354,8 +352,8 @@ async fn delete(args: DeleteArgs, client: &ClientContext) -> Result<()> {
         workspace: client.workspace.clone(),
         name,
     };
-    let deleted = delete_all(client, "client", args.names, request, |answer| {
+    delete_all(client, "client", args.names, request, |answer| {
         (answer.deleted, answer.position)
-    });
-    client.out.show(&deleted.await?)
+    })
+    .await
 }

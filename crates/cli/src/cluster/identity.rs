@@ -156,17 +156,13 @@ async fn export(out: &Path, client: &ClientContext) -> Result<v1::ClusterIdentit
     let write_failed = || format!("cannot write to {}", out.display());
     std::fs::create_dir_all(out.join(".well-known")).with_context(write_failed)?;
 
+    let request = v1::SetClusterIdentityRequest {
+        exported: Some(true),
+        ..Default::default()
+    };
     if !identity.exported {
-        let request = v1::SetClusterIdentityRequest {
-            exported: Some(true),
-            ..Default::default()
-        };
-        identity = client
-            .gateways
-            .write(request)
-            .await?
-            .identity
-            .unwrap_or(identity);
+        let answer = client.gateways.write(request.clone()).await?;
+        identity = answer.identity.unwrap_or(identity);
     }
 
     for (path, text) in [
@@ -187,10 +183,6 @@ async fn export(out: &Path, client: &ClientContext) -> Result<v1::ClusterIdentit
 
     // A reader may export too, but only an admin can record it.
     if identity.keys.iter().any(|key| key.needs_export) {
-        let request = v1::SetClusterIdentityRequest {
-            exported: Some(true),
-            ..Default::default()
-        };
         let recorded = client
             .gateways
             .read_unless(tonic::Code::PermissionDenied, request)

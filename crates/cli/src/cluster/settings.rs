@@ -9,6 +9,7 @@ use evermint_process::exit::usage;
 use evermint_proto::v1;
 
 use crate::common::context::ClientContext;
+use crate::common::queries;
 
 #[derive(Debug, Subcommand)]
 pub enum SettingsCommand {
@@ -28,10 +29,7 @@ pub struct SettingsSetArgs {
 impl SettingsCommand {
     pub async fn run(self, client: &ClientContext) -> Result<()> {
         let settings = match self {
-            Self::Get => {
-                let request = v1::GetClusterStatusRequest::default();
-                client.gateways.read(request).await?.settings
-            }
+            Self::Get => queries::cluster(client).await?.settings,
             Self::Set(args) => {
                 let changes = parse_changes(&args.changes)?;
                 let request = v1::ChangeSettingsRequest { changes };

@@ -13,16 +13,12 @@ pub struct Attempted {
 }
 
 impl Attempted {
-    /// Returns the deletions if all have succeeded. Otherwise, it shows those that have, and
-    /// returns the failure.
-    pub fn into_result(self, client: &ClientContext) -> Result<Deletions> {
-        let Some(failure) = self.failure else {
-            return Ok(self.done);
-        };
+    /// Shows the deletions that have succeeded. Returns them, or the failure.
+    pub fn show(self, client: &ClientContext) -> Result<Deletions> {
         if !self.done.deletions.is_empty() {
             client.out.show(&self.done)?;
         }
-        Err(failure)
+        self.failure.map_or(Ok(self.done), Err)
     }
 }
 
@@ -67,30 +63,17 @@ pub async fn delete_each(
     }
 }
 
-/// Like [`delete_each`], with one request for each object.
-pub async fn try_delete_all<M: Method>(
-    client: &ClientContext,
-    kind: &'static str,
-    names: Vec<String>,
-    request: impl Fn(String) -> M,
-    mut result: impl FnMut(M::Response) -> (bool, u64),
-) -> Attempted {
-    delete_each(kind, names, async |name| {
-        Ok(result(client.gateways.write(request(name)).await?))
-    })
-    .await
-}
-
-/// Like [`try_delete_all`], for commands that have nothing to add to the deletions before a
-/// failure.
+/// Like [`delete_each`] with one request for each object, and shows the deletions.
 pub async fn delete_all<M: Method>(
     client: &ClientContext,
     kind: &'static str,
     names: Vec<String>,
     request: impl Fn(String) -> M,
-    result: impl FnMut(M::Response) -> (bool, u64),
-) -> Result<Deletions> {
-    try_delete_all(client, kind, names, request, result)
+    result: impl Fn(M::Response) -> (bool, u64),
+) -> Result<()> {
+    let delete = async |name| client.gateways.write(request(name)).await.map(&result);
+    delete_each(kind, names, delete)
         .await
-        .into_result(client)
+        .show(client)
+        .map(drop)
 }

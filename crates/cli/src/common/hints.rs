@@ -16,8 +16,6 @@ use super::out::OutputFormat;
 
 static TARGET: OnceLock<Target> = OnceLock::new();
 
-static TAKES_PROVIDER_INPUTS: AtomicBool = AtomicBool::new(false);
-
 static IS_SHORT: AtomicBool = AtomicBool::new(false);
 
 /// Like [`evermint_core::suggest`], with the options of the [`target`].
@@ -36,16 +34,6 @@ pub fn set_target(target: Target) {
 /// The cluster and the workspace of the running command.
 pub fn target() -> Target {
     TARGET.get().cloned().unwrap_or_default()
-}
-
-/// Notes that the running command sends the settings and secrets that a provider's type defines.
-pub fn set_takes_provider_inputs() {
-    TAKES_PROVIDER_INPUTS.store(true, Ordering::Relaxed);
-}
-
-/// See [`set_takes_provider_inputs`].
-pub(crate) fn takes_provider_inputs() -> bool {
-    TAKES_PROVIDER_INPUTS.load(Ordering::Relaxed)
 }
 
 /// Chooses the form of errors and notes, before the command runs.

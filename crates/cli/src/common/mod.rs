@@ -131,17 +131,23 @@ pub async fn wait_until_none<T>(
 pub fn only_key(provider: &str, keys: impl IntoIterator<Item = String>) -> Result<String> {
     let mut keys: Vec<String> = keys.into_iter().collect();
     match keys.len() {
-        0 => Err(advised(
-            format!("provider {provider} has no such credential"),
-            format!(
-                "{} shows how to add one",
-                hint!("provider refresh configure --help")
-            ),
-        )),
+        0 => Err(no_credential(provider, "")),
         1 => Ok(keys.remove(0)),
         _ => Err(usage(format!(
             "provider {provider} has several credentials: choose one with --credential-key: {}",
             keys.join(", ")
         ))),
     }
+}
+
+/// The error for a provider without the credential `key`, or without any if that is empty.
+pub(crate) fn no_credential(provider: &str, key: &str) -> anyhow::Error {
+    advised(
+        format!("provider {provider} has no credential {key}").trim_end(),
+        format!(
+            "{} shows how to add one that is minted, and {} adds a static one",
+            hint!("provider refresh configure --help"),
+            hint!("provider update {} --credential KEY=@FILE", provider)
+        ),
+    )
 }

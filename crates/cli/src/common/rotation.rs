@@ -51,8 +51,4 @@ impl<T> Rotation<T> {
     pub(crate) fn all(&self) -> &[T] {
         &self.replicas
     }
-
-    pub(crate) fn all_mut(&mut self) -> &mut [T] {
-        &mut self.replicas
-    }
 }

@@ -3,7 +3,7 @@
 use anyhow::Result;
 use evermint_process::exit::advised;
 use evermint_proto::v1;
-use evermint_report::connectors::of_webhook;
+use evermint_report::findings::connectors::of_webhook;
 use evermint_report::page::{Cell, Page, Tone};
 use serde::Serialize;
 use tonic::Code;
@@ -19,20 +19,6 @@ struct ConnectorExplanation {
     connection: Option<v1::Connection>,
     /// `None` if the caller may not list them.
     webhooks: Option<Vec<v1::Webhook>>,
-}
-
-pub(crate) async fn find(name: &str, client: &ClientContext) -> Result<v1::Connector> {
-    let request = v1::GetConnectorRequest {
-        workspace: client.workspace.clone(),
-        name: name.to_owned(),
-        consistent: false,
-    };
-    Ok(client
-        .gateways
-        .read(request)
-        .await?
-        .connector
-        .unwrap_or_default())
 }
 
 /// Shows the problems of a connector, or of one user's connection, and those of the workspace's

@@ -37,7 +37,7 @@ const FILE_MAX: usize = 1 << 30;
 /// The most grants in one request.
 const BATCH_MAX: usize = 500;
 /// The most bytes in one request. The cluster stores up to 1 MiB at a time, which includes what it
-/// adds to each grant. Replicas before 0.1.11 do not say that a request has to be split.
+/// adds to each grant. A request beyond the API's limit would not be read at all.
 const BATCH_BYTES_MAX: usize = 3 << 18;
 
 #[derive(Args, Debug)]

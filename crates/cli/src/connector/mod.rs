@@ -25,7 +25,7 @@ use crate::common::deletion::delete_each;
 use crate::common::hints::{self, hint};
 use crate::common::prompt::ProgressLine;
 use crate::common::value::{KeyValue, ValueReader, user_id};
-use crate::common::{GetArgs, ListArgs, PAGE, all_pages};
+use crate::common::{GetArgs, ListArgs, PAGE, all_pages, queries};
 use crate::provider::calls::statics;
 use crate::provider::consent::ConsentArgs;
 use crate::provider::login::AppArgs;
@@ -172,7 +172,11 @@ impl ConnectorCommand {
         match self {
             Self::Create(args) => Box::pin(create(*args, client)).await?,
             Self::Get { connector, user } => match user {
-                None => get(connector, client).await?,
+                None => {
+                    let found =
+                        queries::connector(&connector.name, connector.read.consistent, client);
+                    client.out.show(&found.await?)?;
+                }
                 Some(user) => connections::get(connector, user, client).await?,
             },
             Self::List(args) => list(args, client).await?,
@@ -246,15 +250,6 @@ async fn create(args: CreateArgs, client: &ClientContext) -> Result<()> {
         )),
     }
     Ok(())
-}
-
-async fn get(args: GetArgs, client: &ClientContext) -> Result<()> {
-    let request = v1::GetConnectorRequest {
-        workspace: client.workspace.clone(),
-        name: args.name,
-        consistent: args.read.consistent,
-    };
-    client.out.show(&client.gateways.read(request).await?)
 }
 
 async fn list(args: ListArgs, client: &ClientContext) -> Result<()> {
@@ -372,12 +367,7 @@ async fn follow_reschedule(connector: &mut v1::Connector, client: &ClientContext
         tokio::time::sleep(RESCHEDULE_POLL_INTERVAL).await;
 
         // Another replica may respond, which must not report the state before the change.
-        let request = v1::GetConnectorRequest {
-            workspace: connector.workspace.clone(),
-            name: connector.name.clone(),
-            consistent: true,
-        };
-        if let Ok(response) = client.gateways.read(request).await
+        if let Ok(response) = queries::connector(&connector.name, true, client).await
             && let Some(current) = response.connector
         {
             if current.connections_to_reschedule != Some(left) {
@@ -416,7 +406,7 @@ async fn delete(
         }
     };
     let attempted = delete_each("connector", names, delete_one).await;
-    client.out.show(&attempted.into_result(client)?)
+    attempted.show(client).map(drop)
 }
 
 /// Fails if the connector has users. The cluster would refuse too, but its error cannot mention
@@ -429,15 +419,20 @@ async fn refuse_if_connected(name: &str, client: &ClientContext) -> Result<()> {
     };
     let found = client.gateways.read_unless(Code::NotFound, request).await?;
     let connector = found.and_then(|found| found.connector).unwrap_or_default();
-    match connector.connections {
-        0 => Ok(()),
-        count if connector.user_keys => Err(advised(
-            format!("connector {name} has API keys of its users: {count}"),
-            "add --delete-connections to delete them too; they stay valid at their service",
-        )),
-        count => Err(advised(
-            format!("connector {name} has connections of its users: {count}"),
-            "add --delete-connections to delete them too, and to revoke them at the issuer",
-        )),
+    if connector.connections == 0 {
+        return Ok(());
     }
+
+    let effect = if connector.user_keys {
+        "the keys stay valid at their service"
+    } else {
+        "their grants are revoked at the issuer"
+    };
+    Err(advised(
+        format!(
+            "connector {name} has connections of its users: {}",
+            connector.connections
+        ),
+        format!("add --delete-connections to delete them too; {effect}"),
+    ))
 }

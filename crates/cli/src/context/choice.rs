@@ -68,13 +68,11 @@ impl ClientArgs {
     /// The named context. The current one applies only to commands that name no gateway.
     fn chosen_context(&mut self, given: &GivenOptions) -> Result<Option<(String, StoredContext)>> {
         let named = self.context.take();
-        match named.as_deref() {
-            Some("") => return Ok(None),
-            None if given.has("gateway") => {
-                self.unused_context = self.likely_context();
-                return Ok(None);
-            }
-            Some(_) | None => {}
+        if named
+            .as_ref()
+            .map_or(given.has("gateway"), String::is_empty)
+        {
+            return Ok(None);
         }
 
         let contexts = Contexts::load()?;
@@ -83,27 +81,6 @@ impl ClientArgs {
         };
         let stored = contexts.named(&name)?.clone();
         Ok(Some((name, stored)))
-    }
-
-    /// The context that a command with its own gateway has probably forgotten: one that lists that
-    /// gateway, or else a current one of a remote cluster.
-    fn likely_context(&self) -> Option<String> {
-        // A command that names its gateway has to work with a broken file of contexts.
-        let Contexts { current, contexts } = Contexts::load().ok()?;
-        let lists_all = |stored: &StoredContext| {
-            let mut urls = self.gateway.iter();
-            urls.all(|url| membership::lists(&stored.gateway, url))
-        };
-        let is_remote = |stored: &StoredContext| {
-            let mut urls = stored.gateway.iter();
-            urls.any(|url| url.starts_with("https://"))
-        };
-
-        let current = contexts.get_key_value(current.as_ref()?)?;
-        let mut all = std::iter::once(current).chain(&contexts);
-        let listing = all.find(|(_, stored)| lists_all(stored));
-        let (name, _) = listing.or(is_remote(current.1).then_some(current))?;
-        Some(name.clone())
     }
 
     /// Lets `--context` replace the variables that compete with it, and reports those that had

@@ -108,7 +108,7 @@ impl FileArgs {
             log_to_stderr(LogFormat::Text, "off")?;
         }
         let mut stop = Stop::new()?;
-        let reader = self.source.reader(client)?;
+        let reader = TokenReader::new(client, &self.source)?;
         // The file is written without a pause for other tasks, so a signal does not interrupt it.
         tokio::select! {
             done = self.follow(&reader, client) => done,

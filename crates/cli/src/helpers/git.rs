@@ -2,12 +2,12 @@
 //! `git help gitcredentials` describe it.
 
 use anyhow::{Result, bail};
-use evermint_core::network::is_loopback;
 use evermint_process::stdio;
 
 use super::source::{CredentialSource, host_of, read_request, username};
 use crate::common::gateways::ClientArgs;
 use crate::helpers::tokens::FetchedToken;
+use crate::personal::is_local;
 
 #[derive(clap::Args, Debug)]
 pub struct GitArgs {
@@ -50,8 +50,8 @@ impl GitRequest {
 
     /// Whether the request is for `host`, and the connection to it is encrypted.
     fn is_for(&self, host: &str) -> bool {
-        let name = self.host.rsplit_once(':').map_or(&*self.host, |(n, _)| n);
-        let is_private = self.protocol == "https" || (self.protocol == "http" && is_loopback(name));
+        let is_private =
+            self.protocol == "https" || is_local(&format!("{}://{}", self.protocol, self.host));
         let plain = |host: &str| host_of(host).trim_end_matches(":443").to_owned();
         is_private && !has_path(host) && plain(&self.host) == plain(host)
     }

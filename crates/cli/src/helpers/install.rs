@@ -8,13 +8,12 @@ use std::io::ErrorKind;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command as Process;
-use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use clap::Subcommand;
 use evermint_core::cluster_ca::sha256;
-use evermint_core::network::is_loopback;
 use evermint_files::{Placement, write_atomically};
+use evermint_process::duration::Time;
 use evermint_process::exit::{advised, report, usage};
 use evermint_process::stdio;
 use evermint_process::stdio::note;
@@ -25,6 +24,7 @@ use serde_json::{Map, Value, json};
 use super::source::{CredentialSource, SECRET, command_line, host_of};
 use super::{aws_config, docker, git};
 use crate::common::gateways::{ClientArgs, absolute};
+use crate::personal::is_local;
 
 /// Google's endpoint that exchanges tokens of external accounts.
 const GOOGLE_STS: &str = "https://sts.googleapis.com/v1/token";
@@ -32,7 +32,7 @@ const GOOGLE_STS: &str = "https://sts.googleapis.com/v1/token";
 /// --deadline.
 const GOOGLE_TIMEOUT_MS: u32 = 60_000;
 /// Time for the first token after an installation.
-const FIRST_TOKEN_TIMEOUT: Duration = Duration::from_secs(5);
+const FIRST_TOKEN_TIMEOUT: Time = Time::secs(5);
 
 /// Maximum size of another program's configuration, in bytes.
 const CONFIGURATION_MAX: usize = 16 << 20;
@@ -194,11 +194,11 @@ impl InstallCommand {
 
     /// Asks for the token once, as the program will do, and tells why there is none.
     async fn warn_if_no_token(&self, client: &ClientArgs) {
-        let token = match self.common().source.reader(client) {
-            Ok(reader) => reader.within(FIRST_TOKEN_TIMEOUT).read().await,
-            Err(error) => Err(error),
+        let client = ClientArgs {
+            deadline: FIRST_TOKEN_TIMEOUT,
+            ..client.clone()
         };
-        let problem = match token {
+        let problem = match self.common().source.token(&client).await {
             Ok(token) if matches!(self, Self::Aws { .. }) => super::aws::answer(&token).err(),
             Ok(_) => None,
             Err(error) => Some(error),
@@ -383,24 +383,14 @@ impl Installer {
         ]);
         set.extend(arguments.iter().map(String::as_str));
         self.run(&set)?;
-        match context {
-            Some(context) => {
-                let is_known = || run_for_output(&["kubectl", "config", "get-contexts", context]);
-                if is_known().is_ok_and(|known| !known.status.success()) {
-                    note(&format!(
-                        "warning: the context {context} is new and has no cluster: `kubectl config get-contexts` lists the others"
-                    ));
-                }
-                let user = format!("--user={user}");
-                self.run(&["kubectl", "config", "set-context", context, &user])
-            }
-            None => {
-                note(&format!(
-                    "use it with `kubectl --user {user}`, or install again with --context"
-                ));
-                Ok(())
-            }
-        }
+        let Some(context) = context else {
+            note(&format!(
+                "use it with `kubectl --user {user}`, or install again with --context"
+            ));
+            return Ok(());
+        };
+        let user = format!("--user={user}");
+        self.run(&["kubectl", "config", "set-context", context, &user])
     }
 
     /// Returns a command that all of Google's libraries run alike. The one for Java splits it at
@@ -457,11 +447,11 @@ fn check_replaceable(path: &Path) -> Result<()> {
 /// The scheme and the host for git, from a host or its URL.
 fn git_host(address: &str) -> Result<(&'static str, String)> {
     let host = checked_host(host_of(address))?;
-    let name = host.rsplit_once(':').map_or(&*host, |(name, _)| name);
+
     let problem = match address.split_once("://").map(|(scheme, _)| scheme) {
         _ if git::has_path(address) => "a helper serves all repositories of a host",
         None | Some("https") => return Ok(("https", host)),
-        Some("http") if is_loopback(name) => return Ok(("http", host)),
+        Some("http") if is_local(&format!("http://{host}")) => return Ok(("http", host)),
         Some(_) => "a token is sent only over HTTPS",
     };
     Err(usage(format!("{problem}: give --host {host}")))

@@ -5,6 +5,7 @@ use std::io::Read;
 use std::path::PathBuf;
 
 use anyhow::{Context, Result};
+use evermint_client::TokenFile;
 use evermint_core::secret::Secret;
 use evermint_core::suggestion::quoted;
 use evermint_process::exit::usage;
@@ -14,7 +15,7 @@ use super::program;
 use crate::common::gateways::{ClientArgs, absolute};
 use crate::common::output_file::Inputs;
 use crate::common::value::user_id;
-use crate::helpers::tokens::{FetchedToken, TokenLogin, TokenReader, secret_file};
+use crate::helpers::tokens::{FetchedToken, TokenLogin, TokenReader};
 
 /// The variable that may contain the client's secret. It is not an option: `ps` shows options.
 pub(super) const SECRET: &str = "EVERMINT_CLIENT_SECRET";
@@ -48,35 +49,32 @@ pub struct CredentialSource {
 }
 
 impl CredentialSource {
-    /// Creates a reader that authenticates with the first of these that is given: a token file, a
-    /// client id with its secret, or the operator's credentials.
-    pub(super) fn reader(&self, client: &ClientArgs) -> Result<TokenReader> {
-        let bearer = |file: &PathBuf, client| TokenLogin::Bearer {
+    /// The first of these that is given: a token file, a client id with its secret, or the
+    /// operator's credentials.
+    pub(super) fn login(&self, client: &ClientArgs) -> Result<TokenLogin> {
+        let bearer = |file: &PathBuf| TokenLogin::Bearer {
             file: file.clone(),
-            client,
+            client: self.client_id.clone(),
         };
-        let login = match (&self.token_file, &self.client_id) {
-            (Some(file), client) => bearer(file, client.clone()),
+        Ok(match (&self.token_file, &self.client_id) {
+            (Some(file), _) => bearer(file),
             (None, Some(id)) => TokenLogin::Client {
                 id: id.clone(),
                 secret: self.secret()?,
             },
-            (None, None) => match &client.admin_token_file {
-                Some(file) => bearer(file, None),
-                None => TokenLogin::None,
-            },
-        };
-        let credential = (self.provider.as_str(), self.credential_key.as_deref());
-        let reader = TokenReader::new(client, credential, login)?;
-        Ok(reader.for_user(self.for_user.as_deref()))
+            (None, None) => client
+                .admin_token_file
+                .as_ref()
+                .map_or(TokenLogin::None, bearer),
+        })
     }
 
-    /// Whether the [reader](Self::reader) uses the operator's credentials.
+    /// Whether the [login](Self::login) uses the operator's credentials.
     pub(super) fn is_operator(&self) -> bool {
         self.token_file.is_none() && self.client_id.is_none()
     }
 
-    /// The files that the [reader](Self::reader) uses.
+    /// The files that the [login](Self::login) uses.
     pub(super) fn inputs(&self, client: &ClientArgs) -> Inputs {
         let login = match (&self.token_file, &self.client_id) {
             (Some(_), _) => &self.token_file,
@@ -86,9 +84,12 @@ impl CredentialSource {
         Inputs::for_tls(client).with(login)
     }
 
-    pub(super) fn secret(&self) -> Result<Secret> {
+    fn secret(&self) -> Result<Secret> {
         match (&self.client_secret_file, std::env::var(SECRET)) {
-            (Some(path), _) => secret_file(path),
+            (Some(path), _) => TokenFile::new(path).read().with_context(|| {
+                let file = evermint_files::shown(path);
+                format!("cannot read the client's secret from {file}")
+            }),
             (None, Ok(secret)) => Ok(Secret::from(evermint_files::trim(&secret))),
             (None, Err(_)) => Err(usage(format!(
                 "the client's secret is missing: set {SECRET} or --client-secret-file"
@@ -97,7 +98,7 @@ impl CredentialSource {
     }
 
     pub(super) async fn token(&self, client: &ClientArgs) -> Result<FetchedToken> {
-        self.reader(client)?.read().await
+        TokenReader::new(client, self)?.read().await
     }
 
     /// Returns the command line of a helper with the same source, for the configuration of other

@@ -1,7 +1,6 @@
 //! Reads live tokens from the replicas over HTTP, for the credential helpers.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -24,6 +23,7 @@ use crate::common::gateways::ClientArgs;
 use crate::common::hints::{self, hint};
 use crate::common::rotation::Rotation;
 use crate::helpers::contact::Contact;
+use crate::helpers::source::CredentialSource;
 
 /// Time to connect to one replica.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -34,7 +34,7 @@ const BACKOFF_MIN: Duration = Duration::from_millis(100);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
 /// The longest wait for a change at a replica without a leader. The others are probed after each.
 const STALE_POLL_MAX: Duration = Duration::from_secs(3);
-/// A path that replicas of all releases with helpers serve immediately, and without credentials.
+/// A path that replicas serve immediately, and without credentials.
 const PROBE_PATH: &str = "/.well-known/oauth-authorization-server";
 /// The largest response body, in bytes.
 const RESPONSE_MAX: usize = 256 << 10;
@@ -154,16 +154,6 @@ impl FetchedToken {
     }
 }
 
-impl fmt::Debug for FetchedToken {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "FetchedToken({} generation {})",
-            self.key, self.generation
-        )
-    }
-}
-
 impl TokenReadError {
     /// Whether the replica refused the request. A replica that has not caught up may refuse a
     /// client or a provider that others know.
@@ -214,14 +204,11 @@ impl TokenReadError {
 }
 
 impl TokenReader {
-    /// Prepares to read a credential; `key` may be left out if the provider has only one.
-    pub fn new(
-        args: &ClientArgs,
-        (provider, key): (&str, Option<&str>),
-        login: TokenLogin,
-    ) -> Result<Self> {
+    /// Prepares to read the credential of `source`.
+    pub fn new(args: &ClientArgs, source: &CredentialSource) -> Result<Self> {
+        let login = source.login(args)?;
         let urls = args.gateway.iter().map(|gateway| {
-            let url = credential_url(gateway, &args.workspace, provider, key).ok_or_else(|| {
+            let url = credential_url(gateway, &args.workspace, source).ok_or_else(|| {
                 usage(format!(
                     "{gateway:?} is not a gateway: write https://HOST:PORT"
                 ))
@@ -342,21 +329,6 @@ impl TokenReader {
             self.advance();
         }
         answer
-    }
-
-    /// Reads the token of this user of a connector.
-    pub fn for_user(mut self, user: Option<&str>) -> Self {
-        if let Some(user) = user {
-            for url in self.urls.all_mut() {
-                url.query_pairs_mut().append_pair("user", user);
-            }
-        }
-        self
-    }
-
-    /// Ends each [`read`](Self::read) after this time, instead of after --deadline.
-    pub fn within(self, deadline: Duration) -> Self {
-        Self { deadline, ..self }
     }
 
     /// Starts to look up all replicas, and keeps their addresses for outages of the resolver. Each
@@ -532,13 +504,8 @@ impl TokenReader {
     }
 }
 
-/// `GATEWAY/v1/token/PROVIDER/KEY?workspace=WORKSPACE`.
-fn credential_url(
-    gateway: &str,
-    workspace: &str,
-    provider: &str,
-    key: Option<&str>,
-) -> Option<Url> {
+/// `GATEWAY/v1/token/PROVIDER/KEY?workspace=WORKSPACE&user=USER`.
+fn credential_url(gateway: &str, workspace: &str, source: &CredentialSource) -> Option<Url> {
     let mut url: Url = gateway.parse().ok()?;
     if !matches!(url.scheme(), "http" | "https") || !url.has_host() {
         return None;
@@ -546,9 +513,11 @@ fn credential_url(
     url.path_segments_mut()
         .ok()?
         .clear()
-        .extend(["v1", "token", provider])
-        .extend(key);
-    url.query_pairs_mut().append_pair("workspace", workspace);
+        .extend(["v1", "token", &source.provider])
+        .extend(&source.credential_key);
+    url.query_pairs_mut()
+        .append_pair("workspace", workspace)
+        .extend_pairs(source.for_user.iter().map(|user| ("user", user)));
     Some(url)
 }
 
@@ -624,16 +593,4 @@ fn no_token_error(failures: &[TokenReadError]) -> anyhow::Error {
             TokenReadError::advice,
         ),
     )
-}
-
-/// Reads a client's secret.
-pub fn secret_file(path: &Path) -> Result<Secret> {
-    evermint_client::TokenFile::new(path)
-        .read()
-        .with_context(|| {
-            format!(
-                "cannot read the client's secret from {}",
-                evermint_files::shown(path)
-            )
-        })
 }

@@ -3,7 +3,7 @@
 pub mod route_check;
 pub mod view;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use anyhow::Result;
@@ -19,7 +19,6 @@ use crate::common::context::ClientContext;
 use crate::common::hints::{hint, note_destinations};
 use crate::common::{DeleteArgs, PAGE, ReadArgs, all_pages, delete_all, queries};
 use crate::provider::own_server::host_of;
-use crate::provider::view::without_destination;
 
 const SET_EXAMPLES: &str = "\
 A request that names the model of a route uses that route; any other name goes to inference.local.
@@ -204,10 +203,7 @@ async fn set(args: InferenceSetArgs, client: &ClientContext) -> Result<()> {
     } else if answer.credential_is_doubtful && !args.no_check {
         note("the check was skipped, because it would have sent that credential");
     } else if !args.no_check {
-        if crate::connector::explain::find(&provider, client)
-            .await
-            .is_ok()
-        {
+        if queries::connector(&provider, false, client).await.is_ok() {
             note("the check was skipped, because only the users of a connector have credentials");
             return Ok(());
         }
@@ -248,11 +244,10 @@ async fn get(name: String, read: ReadArgs, client: &ClientContext) -> Result<()>
     // The route of a connector has no provider of that name, and never stops.
     if let Some(route) = &answer.route
         && let Ok(found) = queries::provider(&route.provider, read.consistent, client).await
+        && let Some(v1::StoppedRoute { name, problem }) =
+            found.stopped_routes.iter().find(|s| s.name == route.name)
     {
-        let mut stopped = found.provider.iter().flat_map(|p| &p.stopped_routes);
-        if let Some(v1::StoppedRoute { name, problem }) = stopped.find(|s| s.name == route.name) {
-            note(&format!("warning: route {name} does not work: {problem}"));
-        }
+        note(&format!("warning: route {name} does not work: {problem}"));
     }
     Ok(())
 }
@@ -272,29 +267,9 @@ async fn delete(args: DeleteArgs, client: &ClientContext) -> Result<()> {
         workspace: client.workspace.clone(),
         name,
     };
-    let mut affected = BTreeSet::new();
-    let deleted = delete_all(client, "route", args.names, request, |answer| {
+    delete_all(client, "route", args.names, request, |answer| {
         note_destinations(&answer.destinations);
-        let keys = answer.destinations.into_iter();
-        affected.extend(keys.map(|change| (change.provider, change.credential_key)));
         (answer.deleted, answer.position)
-    });
-    client.out.show(&deleted.await?)?;
-
-    for (provider, key) in affected {
-        note_if_unused(&provider, &key, client).await;
-    }
-    Ok(())
-}
-
-/// Says so if no host gets a credential. The routes are deleted already, so a failed read is no
-/// error of the command.
-async fn note_if_unused(provider: &str, key: &str, client: &ClientContext) {
-    let Ok(found) = queries::provider(provider, true, client).await else {
-        return;
-    };
-    let mut credentials = found.provider.iter().flat_map(|p| &p.credentials);
-    if credentials.any(|c| c.key == key && c.destinations.is_empty()) {
-        note(&without_destination(provider, key));
-    }
+    })
+    .await
 }

@@ -18,7 +18,7 @@ pub(super) async fn fallback(
     client: &ClientContext,
 ) -> Option<v1::SetRouteRequest> {
     let found = queries::provider(&old.provider, true, client).await.ok()?;
-    let mut stopped = found.provider?.stopped_routes.into_iter();
+    let mut stopped = found.stopped_routes.into_iter();
     (!stopped.any(|route| route.name == old.name)).then(|| request_for(old))
 }
 
@@ -61,13 +61,7 @@ pub async fn report(
             }
             return client.out.say(&line);
         }
-        Ok(answer) => match advice(&answer, url) {
-            Some(advice) => {
-                let response = describe_response(&answer);
-                format!("failed: {}; {advice}", response.trim_end_matches('.'))
-            }
-            None => format!("failed: {}", describe_response(&answer)),
-        },
+        Ok(answer) => format!("failed: {}", describe_response(&answer)),
         Err(CheckError::Failed(cause)) => format!("failed: {cause}"),
         Err(CheckError::NotPossible(cause)) => format!("was not made: {cause}"),
     };
@@ -111,68 +105,5 @@ fn describe_response(answer: &CheckAnswer) -> String {
     match text.as_str() {
         "" => format!("{host} answered {status}"),
         text => format!("{host} answered {status}: {text}"),
-    }
-}
-
-/// The option that the answer concerns. For other errors, the API's own text says all that is known.
-fn advice(answer: &CheckAnswer, url: &str) -> Option<&'static str> {
-    let has_own_url = !url.is_empty();
-    let text = answer.text.to_lowercase();
-    let is_not_found = matches!(answer.status, 404 | 405);
-
-    Some(match answer.status {
-        502..=504 | 529 => "the route may be right: run the command again later",
-        _ if has_own_url && text.contains("header") => {
-            "--header adds a header to the route's calls"
-        }
-        _ if is_not_found && text.contains("deployment") => {
-            "check that the model's name is that of your deployment"
-        }
-        // A server that speaks of the model has understood the path.
-        _ if is_not_found && has_own_url && !text.contains("model") => "check --url and --protocol",
-        _ => return None,
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_failed_check_gets_advice_only_if_the_answer_points_to_an_option() {
-        let gateway = "https://llm.example/v1";
-        for (status, text, url, expected) in [
-            (403, "Country, region, or territory not supported", "", None),
-            (429, "You exceeded your current quota", "", None),
-            (400, "Your credit balance is too low", "", None),
-            (401, "Invalid key", gateway, None),
-            (
-                400,
-                "The x-team header is required",
-                gateway,
-                Some("--header"),
-            ),
-            (404, "", gateway, Some("--url")),
-            (404, "No such model; try pulling it first", gateway, None),
-            (404, "Your organization must be verified", "", None),
-            (
-                404,
-                "The deployment does not exist",
-                "",
-                Some("model's name"),
-            ),
-            (500, "The model needs more memory", gateway, None),
-            (503, "", "", Some("again later")),
-        ] {
-            let answer = CheckAnswer {
-                host: "llm.example".to_owned(),
-                status,
-                text: text.to_owned(),
-            };
-            match (advice(&answer, url), expected) {
-                (Some(advice), Some(part)) => assert!(advice.contains(part), "{advice}"),
-                (advice, expected) => assert_eq!(advice, expected, "{status} {text}"),
-            }
-        }
     }
 }

@@ -2,18 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use anyhow::{Context, Result};
-use evermint_core::id::ProfileId;
+use anyhow::Result;
 use evermint_core::profile::binding::Binding;
 use evermint_core::profile::{Auth, Profile};
 use evermint_environment::vertex;
 use evermint_profiles::access::endpoint_rules;
 use evermint_proto::v1;
-use tonic::Code;
 
 use crate::common::context::ClientContext;
 use crate::common::gateways::ClientArgs;
 use crate::common::queries;
+use crate::provider::{calls, direct_destinations};
 
 /// The default describes nothing, and stands in if the cluster cannot be asked.
 #[derive(Default)]
@@ -26,23 +25,9 @@ pub(super) struct ProviderApi {
 impl ProviderApi {
     pub(super) async fn fetch(name: &str, client: &ClientArgs) -> Result<Self> {
         let client = ClientContext::new(client)?;
-        let provider = queries::provider(name, false, &client)
-            .await?
-            .provider
-            .unwrap_or_default();
+        let provider = queries::provider(name, false, &client).await?;
 
-        let request = v1::GetProfileRequest {
-            workspace: client.workspace.clone(),
-            id: provider.r#type.clone(),
-        };
-        let mut profile = None;
-        if request.id.parse::<ProfileId>().is_ok()
-            && let Some(found) = client.gateways.read_unless(Code::NotFound, request).await?
-        {
-            let documents = evermint_profiles::read(&found.profile.unwrap_or_default().yaml);
-            let read = documents.into_iter().find_map(|document| document.profile);
-            profile = Some(read.context("this version cannot read the provider's profile")?);
-        }
+        let profile = calls::find_profile(&provider.r#type, &client).await?;
         Ok(Self { provider, profile })
     }
 
@@ -110,14 +95,8 @@ impl ProviderApi {
 
     /// The endpoints to which the cluster lets programs send a credential.
     pub(super) fn destinations(&self, key: &str) -> Vec<Binding> {
-        let Some(credential) = self.credential(key) else {
-            return Vec::new();
-        };
-        let direct = credential
-            .destinations
-            .iter()
-            .filter(|address| !credential.route_only_destinations.contains(address));
-        let mut listed = Vec::from_iter(direct.filter_map(|address| parse_destination(address)));
+        let credential = self.credential(key).into_iter();
+        let mut listed = Vec::from_iter(credential.flat_map(direct_destinations));
         listed.sort();
         listed
     }
@@ -154,17 +133,4 @@ impl ProviderApi {
             "this configuration sends {key} as a bearer token, but the API expects it in {place}"
         ))
     }
-}
-
-/// Reads `HOST:PORT` with an optional path.
-fn parse_destination(text: &str) -> Option<Binding> {
-    let (authority, path) = text.split_at(text.find('/').unwrap_or(text.len()));
-    let (host, port) = authority.rsplit_once(':')?;
-    Some(Binding {
-        host: host.trim_matches(['[', ']']).to_owned(),
-        port: port.parse().ok()?,
-        path: path.to_owned(),
-        body_rewrite: false,
-        refused_statuses: Vec::new(),
-    })
 }

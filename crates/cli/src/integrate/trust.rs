@@ -47,20 +47,13 @@ pub(super) async fn commands(
     client: &ClientContext,
 ) -> Result<String> {
     let identity = identity::get(true, client).await?;
-    let request = v1::GetRefreshStatusRequest {
-        workspace: client.workspace.clone(),
-        provider: provider.to_owned(),
-        credential_key: key.to_owned(),
-        consistent: true,
-    };
     let found = match verifier {
-        Some(_) => {
-            client
-                .gateways
-                .read_unless(tonic::Code::NotFound, request)
+        Some(_) => queries::find_refreshes(client, &client.workspace, provider, key).await?,
+        None => Some(
+            queries::statuses(client, provider, key, true)
                 .await?
-        }
-        None => Some(client.gateways.read(request).await?),
+                .refreshes,
+        ),
     };
     let exists = found.is_some();
     if !exists {
@@ -70,8 +63,8 @@ pub(super) async fn commands(
         ));
     }
 
-    let refreshes = found.unwrap_or_default().refreshes;
-    let refresh = refreshes
+    let refresh = found
+        .unwrap_or_default()
         .into_iter()
         .min_by_key(|r| r.identity_subject.is_empty())
         .unwrap_or_default();
@@ -120,10 +113,7 @@ pub(super) async fn commands(
 /// The project whose APIs a provider calls. Google recommends keeping the identity pool in another
 /// one.
 async fn google_project(provider: &str, client: &ClientContext) -> Result<Option<String>> {
-    let provider = queries::provider(provider, true, client)
-        .await?
-        .provider
-        .unwrap_or_default();
+    let provider = queries::provider(provider, true, client).await?;
     let profile = calls::profile(&provider.r#type, client).await?;
     let key = profile
         .config

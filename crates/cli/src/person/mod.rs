@@ -146,7 +146,7 @@ async fn add(args: PersonAddArgs, options: &ClientArgs, client: &ClientContext) 
     save_token(&file, response.token, &args.name)?;
 
     let person = response.person.unwrap_or_default();
-    note_empty_workspaces(&person.roles, client).await;
+
     let view = PersonView {
         invitation: Some(invite(&person, file.path(), options, client).await),
         person,
@@ -169,8 +169,7 @@ async fn update(
         Some(path) => Some(token_file(path, &args.name, client).await?),
         None => None,
     };
-    let changes_roles = !args.roles.is_empty();
-    let ends_access = changes_roles || file.is_some();
+    let ends_access = !args.roles.is_empty() || file.is_some();
     let request = v1::UpdatePersonRequest {
         name: args.name.clone(),
         roles: args.roles,
@@ -194,9 +193,7 @@ async fn update(
         save_token(&file, response.token, &args.name)?;
         view.invitation = Some(invite(&view.person, file.path(), options, client).await);
     }
-    if changes_roles {
-        note_empty_workspaces(&view.person.roles, client).await;
-    }
+
     client
         .out
         .report(&format!("person {} updated", args.name), &view)?;
@@ -231,27 +228,6 @@ async fn token_file(path: &Path, name: &str, client: &ClientContext) -> Result<O
             "name another file, or remove this one first",
         )),
         None => Ok(file),
-    }
-}
-
-/// Workspaces are not created, so only their contents can reveal a misspelled name.
-async fn note_empty_workspaces(roles: &[String], client: &ClientContext) {
-    let request = v1::ListWorkspacesRequest::default();
-    let Ok(listed) = client.gateways.read(request).await else {
-        return;
-    };
-
-    for (_, workspace) in roles.iter().filter_map(|role| role.split_once('@')) {
-        let is_known = listed
-            .workspaces
-            .iter()
-            .any(|known| known.name == workspace);
-        if workspace != "*" && !is_known {
-            note(&format!(
-                "note: workspace {workspace} is empty; {} shows the others",
-                hint!("workspace list")
-            ));
-        }
     }
 }
 

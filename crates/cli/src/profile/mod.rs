@@ -113,18 +113,13 @@ impl ProfileCommand {
     }
 }
 
-/// Returns the profiles that the workspace can use, or only those of the platform.
-pub async fn all(platform: bool, client: &ClientContext) -> Result<Vec<v1::Profile>> {
+async fn list(word: &str, scope: ScopeArgs, client: &ClientContext) -> Result<()> {
     let request = v1::ListProfilesRequest {
         workspace: client.workspace.clone(),
-        platform,
+        platform: scope.platform,
         ..Default::default()
     };
-    Ok(client.gateways.read(request).await?.profiles)
-}
-
-async fn list(word: &str, scope: ScopeArgs, client: &ClientContext) -> Result<()> {
-    let mut profiles = all(scope.platform, client).await?;
+    let mut profiles = client.gateways.read(request).await?.profiles;
     profiles.retain(|profile| contains(profile, word));
     client.out.show(&v1::ListProfilesResponse {
         profiles,
@@ -134,7 +129,7 @@ async fn list(word: &str, scope: ScopeArgs, client: &ClientContext) -> Result<()
 
 /// Returns the profile for an id or alias. If several have that name, this is the one that shadows
 /// the others.
-pub async fn one(id: String, client: &ClientContext) -> Result<v1::GetProfileResponse> {
+async fn one(id: String, client: &ClientContext) -> Result<v1::GetProfileResponse> {
     let request = v1::GetProfileRequest {
         workspace: client.workspace.clone(),
         id,
@@ -199,10 +194,10 @@ async fn delete(ids: Vec<String>, scope: ScopeArgs, client: &ClientContext) -> R
         platform: scope.platform,
         id,
     };
-    let deleted = delete_all(client, "profile", ids, request, |answer| {
+    delete_all(client, "profile", ids, request, |answer| {
         (answer.deleted, answer.position)
-    });
-    client.out.show(&deleted.await?)
+    })
+    .await
 }
 
 /// Reads the files from the arguments.

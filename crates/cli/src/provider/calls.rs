@@ -4,17 +4,18 @@ use std::collections::BTreeMap;
 use std::process::ExitCode;
 
 use anyhow::{Context, Result};
+use evermint_core::id::ProfileId;
 use evermint_core::profile::Profile;
 use evermint_process::duration::Time;
 use evermint_process::exit::usage;
 use evermint_process::stdio::note;
 use evermint_proto::v1;
+use tonic::Code;
 
 use crate::common::context::ClientContext;
 use crate::common::hints::{hint, note_destinations, warn, with_command_last};
 use crate::common::prompt::ProgressLine;
 use crate::common::value::unique;
-use crate::profile;
 use crate::provider::minted::{omit_announced_routes, show_minted};
 use crate::refresh::mint_outcome::{KNOWN_TOKEN, WAIT, warn_if_failing};
 
@@ -41,35 +42,29 @@ pub(crate) fn statics(
 
 /// Returns the cluster's profile for that type, imported or built in.
 pub(crate) async fn profile(kind: &str, client: &ClientContext) -> Result<Profile> {
-    let known = profile::all(false, client).await?;
-    let lower = kind.to_ascii_lowercase();
-    let is_called = |p: &&v1::Profile| p.id == lower || p.aliases.contains(&lower);
-    let Some(found) = known.iter().find(is_called) else {
-        let ids: Vec<&str> = known.iter().map(|p| p.id.as_str()).collect();
-        return Err(usage(format!(
-            "no profile is called {kind:?}; there are {}",
-            ids.join(", ")
-        )));
-    };
-
-    let found = profile::one(found.id.clone(), client).await?.profile;
-    let parsed = evermint_profiles::read::parse(&found.unwrap_or_default().yaml);
-    let profile = parsed.into_iter().find_map(|(profile, _)| profile);
-    profile.with_context(|| format!("this program cannot read the profile {kind} of the cluster"))
+    find_profile(kind, client).await?.ok_or_else(|| {
+        let list = hint!("provider profile list");
+        usage(format!("no profile is called {kind:?}; {list} shows all"))
+    })
 }
 
 /// Like [`profile`], for a type that may have none.
 pub(crate) async fn find_profile(kind: &str, client: &ClientContext) -> Result<Option<Profile>> {
-    let known = profile::all(false, client).await?;
-    let lower = kind.to_ascii_lowercase();
-    if known
-        .iter()
-        .any(|p| p.id == lower || p.aliases.contains(&lower))
-    {
-        profile(kind, client).await.map(Some)
-    } else {
-        Ok(None)
-    }
+    let Ok(id) = ProfileId::new(kind.to_ascii_lowercase()) else {
+        return Ok(None);
+    };
+    let request = v1::GetProfileRequest {
+        workspace: client.workspace.clone(),
+        id: id.to_string(),
+    };
+    let Some(found) = client.gateways.read_unless(Code::NotFound, request).await? else {
+        return Ok(None);
+    };
+
+    let parsed = evermint_profiles::read::parse(&found.profile.unwrap_or_default().yaml);
+    let profile = parsed.into_iter().find_map(|(profile, _)| profile);
+    let unreadable = || format!("this program cannot read the profile {kind} of the cluster");
+    profile.with_context(unreadable).map(Some)
 }
 
 /// Registers a provider, waits for its first tokens, and shows it with them.

@@ -7,10 +7,10 @@ use evermint_core::mint::FailureKind;
 use evermint_core::strategy::Strategy;
 use evermint_process::exit::usage;
 use evermint_proto::v1;
-use tonic::Code;
 
 use crate::common::context::ClientContext;
 use crate::common::prompt::{confirm, is_interactive};
+use crate::common::queries;
 use crate::refresh::mint_outcome::has_cause;
 
 #[derive(Args, Clone, Copy, Debug)]
@@ -55,20 +55,10 @@ impl ConsentArgs {
             return Ok(());
         }
 
+        let workspace = &client.workspace;
         for provider in providers {
-            let request = v1::GetRefreshStatusRequest {
-                workspace: client.workspace.clone(),
-                provider: provider.clone(),
-                credential_key: key.to_owned(),
-                consistent: true,
-            };
-            let found = client.gateways.read_unless(Code::NotFound, request).await?;
-            if found
-                .iter()
-                .flat_map(|found| &found.refreshes)
-                .any(has_grant)
-            {
-                let workspace = &client.workspace;
+            let found = queries::find_refreshes(client, workspace, provider, key).await?;
+            if found.unwrap_or_default().iter().any(has_grant) {
                 self.ask(
                     &format!("the grant of provider {provider} (workspace {workspace})"),
                     client,

@@ -163,8 +163,10 @@ pub(super) async fn create(args: ProviderCreateArgs, client: &ClientContext) -> 
     let config = reader.plain(&args.config)?;
     let found = if args.key_command.is_given() {
         from_command(&args, &given, &config, client).await?
+    } else if args.from_existing {
+        from_existing(&args, &config, client).await?
     } else {
-        find_on_this_machine(&args, &config, client).await?
+        Existing::from_google(&args.google)?
     };
 
     // The command line has priority over found values.
@@ -188,8 +190,6 @@ pub(super) async fn create(args: ProviderCreateArgs, client: &ClientContext) -> 
     reader.warn();
 
     let mut refresh = found.refresh.or_else(|| args.mint.refresh());
-    // The identity is sent as material, which replicas of earlier releases refuse. If it were sent
-    // as a setting, they would store it without using it.
     if let Some(identity) = args.identity {
         refresh
             .get_or_insert_default()
@@ -244,31 +244,24 @@ async fn from_command(
     })
 }
 
-/// Reads the credentials that a `--from-…` option asks for.
-async fn find_on_this_machine(
+/// Searches this machine for `--from-existing`.
+async fn from_existing(
     args: &ProviderCreateArgs,
     settings: &BTreeMap<String, String>,
     client: &ClientContext,
 ) -> Result<Existing> {
-    if args.from_existing {
-        let profile = calls::profile(&args.r#type, client).await?;
-        let name = args.name.name.as_ref().or(args.name.name_flag.as_ref());
-        let search = Search {
-            credentials: &[],
-            name: name.map_or("", String::as_str),
-            profile: &profile,
-            settings,
-            options: args.mint.refresh().unwrap_or_default(),
-            is_new: true,
-            command: None,
-            needs_keys: !args.credential.is_empty() || !args.credential_expires_at.is_empty(),
-            restrictions: Restrictions::in_settings(&profile, settings),
-        };
-        return search.run(client).await;
-    }
-    Ok(args
-        .google
-        .find()?
-        .map(Existing::from_grant)
-        .unwrap_or_default())
+    let profile = calls::profile(&args.r#type, client).await?;
+    let name = args.name.name.as_ref().or(args.name.name_flag.as_ref());
+    let search = Search {
+        credentials: &[],
+        name: name.map_or("", String::as_str),
+        profile: &profile,
+        settings,
+        options: args.mint.refresh().unwrap_or_default(),
+        is_new: true,
+        command: None,
+        needs_keys: !args.credential.is_empty() || !args.credential_expires_at.is_empty(),
+        restrictions: Restrictions::in_settings(&profile, settings),
+    };
+    search.run(client).await
 }

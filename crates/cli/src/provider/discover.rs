@@ -11,6 +11,7 @@ use evermint_core::profile::{Auth, DiscoveryFile, Profile, ProfileCredential};
 use evermint_core::strategy::Strategy;
 use evermint_environment::aws::ini_section;
 use evermint_process::exit::{advised, usage};
+use evermint_process::stdio::note;
 use serde_json::Value;
 
 /// Maximum length of a credential file, in bytes.
@@ -37,11 +38,13 @@ pub struct GoogleArgs {
 impl GoogleArgs {
     /// Reads the credentials; `None` if no option is given.
     pub fn find(&self) -> Result<Option<DiscoveredGrant>> {
-        match &self.from_service_account {
-            Some(path) => service_account(&LocalHost, path).map(Some),
-            None if self.from_gcloud_adc => gcloud_adc(&LocalHost).map(Some),
-            None => Ok(None),
-        }
+        let grant = match &self.from_service_account {
+            Some(path) => service_account(&LocalHost, path)?,
+            None if self.from_gcloud_adc => gcloud_adc(&LocalHost)?,
+            None => return Ok(None),
+        };
+        note(&format!("found {}", grant.origin));
+        Ok(Some(grant))
     }
 }
 
@@ -251,12 +254,10 @@ pub(super) fn aws_profile_has_role(machine: &dyn SearchedHost, name: &str) -> Re
         ("AWS_SHARED_CREDENTIALS_FILE", "~/.aws/credentials"),
         ("AWS_CONFIG_FILE", "~/.aws/config"),
     ] {
-        let path = machine.variable(env_var).map(PathBuf::from).or_else(|| {
-            let home = machine.variable("HOME")?;
-            Some(Path::new(&home).join(path.trim_start_matches("~/")))
-        });
-        let Some(path) = path else { continue };
-
+        let named = machine.variable(env_var).map(PathBuf::from);
+        let Some(path) = named.or_else(|| usual_path(machine, path)) else {
+            continue;
+        };
         let text = machine.file(&path)?.unwrap_or_default();
         let mut sections = [name.to_owned(), format!("profile {name}")].into_iter();
         if sections.any(|section| ini_section(&text, &section).contains_key("role_arn")) {
@@ -330,23 +331,23 @@ fn find_file(
         return Ok(Some((path.into(), text)));
     }
 
-    let Some(path) = usual_path(machine, file) else {
+    let Some(path) = usual_path(machine, &file.path) else {
         return Ok(None);
     };
     let text = machine.file(&path)?;
     Ok(text.map(|text| (path, text)))
 }
 
-fn usual_path(machine: &dyn SearchedHost, file: &DiscoveryFile) -> Option<PathBuf> {
-    if let Some(name) = file.path.strip_prefix("~/.config/gcloud/")
+fn usual_path(machine: &dyn SearchedHost, path: &str) -> Option<PathBuf> {
+    if let Some(name) = path.strip_prefix("~/.config/gcloud/")
         && let Some(directory) = machine.variable("CLOUDSDK_CONFIG")
     {
         return Some(Path::new(&directory).join(name));
     }
 
-    match file.path.strip_prefix("~/") {
+    match path.strip_prefix("~/") {
         Some(rest) => Some(Path::new(&machine.variable("HOME")?).join(rest)),
-        None => Some(PathBuf::from(&file.path)),
+        None => Some(PathBuf::from(path)),
     }
 }
 

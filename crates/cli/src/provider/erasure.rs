@@ -11,7 +11,7 @@ use evermint_report::page::span;
 use crate::common::context::ClientContext;
 use crate::common::hints::hint;
 use crate::common::view::{Deletion, Deletions};
-use crate::common::wait_until_none;
+use crate::common::{queries, wait_until_none};
 
 /// Options of delete commands.
 #[derive(Args, Debug)]
@@ -39,10 +39,10 @@ impl ErasureArgs {
 
         // An object that is missing may have been deleted by an earlier run, whose wait has failed.
         let newest = match newest {
-            None => newest_deletion(client).await?,
+            None => queries::cluster(client).await?.deleted_position,
             known => known,
         };
-        let Some(position) = newest else {
+        let Some(position @ 1..) = newest else {
             return Ok(());
         };
 
@@ -65,8 +65,7 @@ impl ErasureArgs {
         .await?;
         note("erased from the logs of all replicas");
 
-        let request = evermint_proto::v1::GetClusterStatusRequest::default();
-        let retention_ms = client.gateways.read(request).await?.backup_retention_ms;
+        let retention_ms = queries::cluster(client).await?.backup_retention_ms;
         if retention_ms > 0 {
             note(&format!(
                 "earlier backups keep the secrets: on the replicas for up to {}, and elsewhere \
@@ -76,13 +75,6 @@ impl ErasureArgs {
         }
         Ok(())
     }
-}
-
-/// The position of the cluster's newest deletion.
-async fn newest_deletion(client: &ClientContext) -> Result<Option<u64>> {
-    let request = evermint_proto::v1::GetClusterStatusRequest::default();
-    let status = client.gateways.read(request).await?;
-    Ok(status.deleted_position.filter(|position| *position > 0))
 }
 
 /// Returns the replicas whose logs may contain entries up to `position`.

@@ -13,7 +13,7 @@ use evermint_proto::v1;
 use serde_json::Value;
 
 use super::cloud_login::{CloudLogin, LoginSource, ToolSettings};
-use super::discover::{self, Discovered, DiscoveredGrant, LocalHost, SearchedHost as _};
+use super::discover::{self, Discovered, GoogleArgs, LocalHost, SearchedHost as _};
 use super::own_server::{self, OwnServer};
 use super::restrictions::Restrictions;
 use crate::common::context::ClientContext;
@@ -36,13 +36,13 @@ pub(super) struct Existing {
 }
 
 impl Existing {
-    /// The material in one of Google's credential files.
-    pub(super) fn from_grant(grant: DiscoveredGrant) -> Self {
-        note(&format!("found {}", grant.origin));
-        Self {
-            credentials: grant.secret,
+    /// The material in the credential file that `google` asks for, if any.
+    pub(super) fn from_google(google: &GoogleArgs) -> Result<Self> {
+        let credentials = google.find()?.map(|grant| grant.secret);
+        Ok(Self {
+            credentials: credentials.unwrap_or_default(),
             ..Self::default()
-        }
+        })
     }
 }
 

@@ -180,10 +180,7 @@ impl KeyCommandArgs {
         let program = line.command[0].rsplit('/').next().unwrap_or_default();
         Box::pin(try_command(program, &line, Some(format), TIMEOUT))
             .await
-            .map_err(|failure| {
-                let remedy = with_withheld_variables(failure.remedy, program, &line);
-                advised(failure.cause, remedy)
-            })?;
+            .map_err(|failure| advised(failure.cause, failure.remedy))?;
 
         let prefix = format!(
             "{KEY_PREFIX}{}",
@@ -258,22 +255,6 @@ fn with_absolute_path(name: &str, value: String) -> String {
         Ok(absolute) if is_path && path.is_relative() => absolute.display().to_string(),
         _ => value,
     }
-}
-
-/// Adds to the `remedy` of a failed command the variables of the user's shell that are named like
-/// its program, such as `OP_SERVICE_ACCOUNT_TOKEN` for `op`, and that the command did not get.
-fn with_withheld_variables(remedy: String, program: &str, line: &CommandLine) -> String {
-    let prefix = format!("{}_", program.to_uppercase());
-    let names = env::vars_os().filter_map(|(name, _)| name.into_string().ok());
-    let withheld = names.filter(|name| name.starts_with(&prefix) && !line.env.contains_key(name));
-    let options = Vec::from_iter(withheld.map(|name| format!("--command-env {name}")));
-    if options.is_empty() {
-        return remedy;
-    }
-    format!(
-        "add {} if the command needs that; or {remedy}",
-        options.join(" ")
-    )
 }
 
 /// Splits a command into words as a shell would, and makes the path of its program absolute.

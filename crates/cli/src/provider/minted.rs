@@ -46,10 +46,7 @@ pub async fn show_minted(
         }
 
         // A consistent read includes the new token, whichever gateway responds.
-        *provider = queries::provider(&name, true, client)
-            .await?
-            .provider
-            .unwrap_or_default();
+        *provider = queries::provider(&name, true, client).await?;
     }
 
     let has = |wanted| unminted.iter().any(|(outcome, _)| *outcome == wanted);
@@ -62,7 +59,7 @@ pub async fn show_minted(
     };
     omit_announced_routes(&mut written, warnings);
     client.out.report(&done, &written)?;
-    if has_short_login && hints::is_short() {
+    if has_short_login {
         note(&format!(
             "warning: the login ends with this token; {ASK_FOR_REFRESH_TOKEN}"
         ));

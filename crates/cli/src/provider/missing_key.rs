@@ -67,7 +67,7 @@ impl MissingKeys {
 
 /// The first API key of a type, and its further required ones. A credential that is always minted
 /// is none.
-pub(crate) fn api_keys(profile: &Profile) -> Vec<CredentialKey> {
+fn api_keys(profile: &Profile) -> Vec<CredentialKey> {
     let keys = profile.credentials.iter().filter(|credential| {
         let is_static = credential.refresh.is_empty() || credential.name == "api_key";
         is_static && credential.auth != Auth::Unspecified

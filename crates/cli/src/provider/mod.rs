@@ -10,7 +10,7 @@ mod existing;
 mod key_command;
 pub mod login;
 pub mod minted;
-pub(crate) mod missing_key;
+mod missing_key;
 pub(crate) mod own_server;
 mod restrictions;
 pub(crate) mod saved_command;
@@ -19,12 +19,14 @@ pub mod view;
 
 use std::process::ExitCode;
 
+use evermint_core::profile::binding::Binding;
+
 use anyhow::Result;
 use clap::Subcommand;
 use evermint_proto::v1;
 
 use crate::common::context::ClientContext;
-use crate::common::deletion::try_delete_all;
+use crate::common::deletion::delete_each;
 use crate::common::value::unique;
 use crate::common::{GetArgs, ListArgs, labels, queries};
 pub use crate::provider::create::ProviderCreateArgs;
@@ -111,7 +113,8 @@ impl ProviderCommand {
             Self::Create(args) => return create::create(*args, client).await,
             Self::Login(args) => return Box::pin(login::login(*args, client)).await,
             Self::Get(args) => {
-                let found = queries::provider(&args.name, args.read.consistent, client).await?;
+                let found =
+                    queries::provider_response(&args.name, args.read.consistent, client).await?;
                 client.out.show(&found)?;
             }
             Self::List { list, label } => client.out.show(&v1::ListProvidersResponse {
@@ -142,13 +145,33 @@ async fn delete(
         .for_deletion()
         .ask_for(&names, "", client)
         .await?;
-    let request = |name| v1::DeleteProviderRequest {
-        workspace: client.workspace.clone(),
-        name,
-        revoke: cleanup.revoke,
+    let delete = async |name| {
+        let request = v1::DeleteProviderRequest {
+            workspace: client.workspace.clone(),
+            name,
+            revoke: cleanup.revoke,
+        };
+        let answer = client.gateways.write(request).await?;
+        Ok((answer.deleted, answer.position))
     };
-    let attempted = try_delete_all(client, "provider", names, request, |answer| {
-        (answer.deleted, answer.position)
-    });
+    let attempted = delete_each("provider", names, delete);
     cleanup.finish(attempted.await, client).await
+}
+
+/// The endpoints to which programs themselves may send a credential, without a route.
+pub(crate) fn direct_destinations(credential: &v1::Credential) -> impl Iterator<Item = Binding> {
+    credential
+        .destinations
+        .iter()
+        .filter(|address| !credential.route_only_destinations.contains(address))
+        .filter_map(|address| parse_destination(address))
+}
+
+/// Reads `HOST:PORT` with an optional path. Unlike in a URL, both can have wildcards.
+fn parse_destination(text: &str) -> Option<Binding> {
+    let (authority, path) = text.split_at(text.find('/').unwrap_or(text.len()));
+    Some(Binding {
+        path: path.to_owned(),
+        ..Binding::below(&format!("https://{authority}"))?
+    })
 }

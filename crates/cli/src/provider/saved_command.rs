@@ -43,6 +43,15 @@ pub(super) fn save(
     Ok(name)
 }
 
+/// The command that [`save`] has given this name.
+pub(super) fn load(replica: &ReplicaDirectory, name: &str) -> Option<CommandLine> {
+    read(&replica.commands_dir().join(format!("{name}.json")))
+}
+
+fn read(file: &Path) -> Option<CommandLine> {
+    serde_json::from_slice(&std::fs::read(file).ok()?).ok()
+}
+
 /// The `prefix` with which [`save`] has made this name; `None` if it is the name of another command.
 pub(crate) fn prefix_of(name: &str) -> Option<&str> {
     let (prefix, hash) = name.rsplit_once('-')?;
@@ -55,14 +64,8 @@ pub(crate) fn files_of_commands() -> Vec<(PathBuf, PathBuf)> {
         ReplicaDirectory::personal().and_then(|replica| replica.commands_dir().read_dir().ok());
     let mut files = Vec::new();
     for entry in entries.into_iter().flatten().flatten() {
-        if let Ok(text) = std::fs::read(entry.path())
-            && let Ok(line) = serde_json::from_slice(&text)
-        {
-            files.extend(
-                named_paths(&line)
-                    .into_iter()
-                    .map(|path| (path, entry.path())),
-            );
+        for path in read(&entry.path()).iter().flat_map(named_paths) {
+            files.push((path, entry.path()));
         }
     }
     files

@@ -10,7 +10,6 @@ use evermint_core::identity::IDENTITY;
 use evermint_core::strategy::Strategy;
 use evermint_process::exit::usage;
 use evermint_proto::v1;
-use tonic::Code;
 
 use crate::common::context::ClientContext;
 use crate::common::hints::note_destinations;
@@ -101,8 +100,10 @@ pub(super) async fn update(args: ProviderUpdateArgs, client: &ClientContext) -> 
     let mut config = reader.plain(&args.config)?;
     let found = if args.key_command.is_given() {
         from_command(&args, &config, client).await?
+    } else if args.from_existing {
+        from_existing(&args, client).await?
     } else {
-        find_on_this_machine(&args, client).await?
+        Existing::from_google(&args.google)?
     };
     config.extend(found.config);
 
@@ -165,10 +166,7 @@ async fn from_command(
     given: &BTreeMap<String, String>,
     client: &ClientContext,
 ) -> Result<Existing> {
-    let provider = queries::provider(&args.name, true, client)
-        .await?
-        .provider
-        .unwrap_or_default();
+    let provider = queries::provider(&args.name, true, client).await?;
     let key = match (&args.credential_key, provider.credentials.as_slice()) {
         (Some(key), _) | (None, [v1::Credential { key, .. }]) => key.clone(),
         (None, _) => {
@@ -194,89 +192,78 @@ async fn from_command(
     })
 }
 
-/// Reads the credentials that a `--from-…` option asks for.
-async fn find_on_this_machine(
-    args: &ProviderUpdateArgs,
-    client: &ClientContext,
-) -> Result<Existing> {
-    if args.from_existing {
-        let stored = queries::provider(&args.name, true, client).await?;
-        let provider = stored.provider.unwrap_or_default();
-        let profile = calls::profile(&provider.r#type, client).await?;
-        let refreshes = refreshes(&args.name, client).await?;
+/// Searches this machine for `--from-existing`.
+async fn from_existing(args: &ProviderUpdateArgs, client: &ClientContext) -> Result<Existing> {
+    let provider = queries::provider(&args.name, true, client).await?;
+    let profile = calls::profile(&provider.r#type, client).await?;
+    let refreshes = refreshes(&args.name, client).await?;
 
-        // The user's own session would have other permissions than a role, and a refresh cannot
-        // replace several static credentials in one change.
-        let assumes_role = refreshes
-            .iter()
-            .any(|status| matches!(status.strategy.parse(), Ok(Strategy::AwsStsAssumeRole)));
-        let has_copy = provider
-            .credentials
-            .iter()
-            .any(|credential| credential.key == "AWS_SECRET_ACCESS_KEY");
-        let command = refreshes
-            .iter()
-            .find_map(|status| status.public_material.get("command"));
+    // The user's own session would have other permissions than a role, and a refresh cannot
+    // replace several static credentials in one change.
+    let assumes_role = refreshes
+        .iter()
+        .any(|status| matches!(status.strategy.parse(), Ok(Strategy::AwsStsAssumeRole)));
+    let has_copy = provider
+        .credentials
+        .iter()
+        .any(|credential| credential.key == "AWS_SECRET_ACCESS_KEY");
+    let command = refreshes
+        .iter()
+        .find_map(|status| status.public_material.get("command"));
 
-        // az can ask for the same API as before.
-        let restrictions = Restrictions::in_refreshes(&profile, &provider.config, &refreshes);
-        let mut options = v1::ConfigureRefreshRequest::default();
-        let mut specs = profile.credentials.iter().flat_map(|c| &c.refresh);
-        if specs.any(|spec| spec.is_of_entra()) {
-            let replica = client.gateways.personal_replica();
-            let saved = replica.zip(command);
-            let scope = saved.and_then(|(replica, name)| saved_scope(&replica, name));
-            options.scopes = scope.map_or(restrictions.scopes.clone(), |scope| vec![scope]);
-        }
-
-        let search = Search {
-            name: &args.name,
-            profile: &profile,
-            settings: &provider.config,
-            credentials: &provider.credentials,
-            options,
-            restrictions,
-            is_new: false,
-            command: command.map(String::as_str),
-            needs_keys: assumes_role || has_copy,
-        };
-        let mut found = search.run(client).await?;
-
-        // With a tool's login, the provider keeps its project and its region.
-        if found.refresh.is_some() {
-            found.config.clear();
-        }
-
-        if let Some(server) = found.base_url.take() {
-            let url = found.config[&server.setting].clone();
-            let own_setting = format!("{SERVER_PREFIX}{}", server.key);
-            let has_own_setting = provider.config.contains_key(&own_setting);
-            let (own, others): (Vec<_>, Vec<_>) =
-                (provider.credentials.iter()).partition(|c| c.key == server.key);
-            let is_added = own.is_empty()
-                && !others.is_empty()
-                && profile.credential_for(&server.key.parse()?).is_some();
-
-            if (is_added || (has_own_setting && use_base_url(&args.name, &others, client).await))
-                && provider.config.get(&server.setting) != Some(&url)
-            {
-                found.config.remove(&server.setting);
-            }
-
-            // A base URL alone does not say which of several keys it is for.
-            let is_credential =
-                found.credentials.contains_key(&server.key) && (is_added || !own.is_empty());
-            if is_credential && (has_own_setting || !others.is_empty()) {
-                found.config.insert(own_setting, url);
-            }
-        }
-        return Ok(found);
+    // az can ask for the same API as before.
+    let restrictions = Restrictions::in_refreshes(&profile, &provider.config, &refreshes);
+    let mut options = v1::ConfigureRefreshRequest::default();
+    let mut specs = profile.credentials.iter().flat_map(|c| &c.refresh);
+    if specs.any(|spec| spec.is_of_entra()) {
+        let replica = client.gateways.personal_replica();
+        let saved = replica.zip(command);
+        let scope = saved.and_then(|(replica, name)| saved_scope(&replica, name));
+        options.scopes = scope.map_or(restrictions.scopes.clone(), |scope| vec![scope]);
     }
-    Ok(args
-        .google
-        .find()?
-        .map(Existing::from_grant)
-        .unwrap_or_default())
+
+    let search = Search {
+        name: &args.name,
+        profile: &profile,
+        settings: &provider.config,
+        credentials: &provider.credentials,
+        options,
+        restrictions,
+        is_new: false,
+        command: command.map(String::as_str),
+        needs_keys: assumes_role || has_copy,
+    };
+    let mut found = search.run(client).await?;
+
+    // With a tool's login, the provider keeps its project and its region.
+    if found.refresh.is_some() {
+        found.config.clear();
+    }
+
+    if let Some(server) = found.base_url.take() {
+        let url = found.config[&server.setting].clone();
+        let own_setting = format!("{SERVER_PREFIX}{}", server.key);
+        let has_own_setting = provider.config.contains_key(&own_setting);
+        let (own, others): (Vec<_>, Vec<_>) =
+            (provider.credentials.iter()).partition(|c| c.key == server.key);
+        let is_added = own.is_empty()
+            && !others.is_empty()
+            && profile.credential_for(&server.key.parse()?).is_some();
+
+        if (is_added || (has_own_setting && use_base_url(&args.name, &others, client).await))
+            && provider.config.get(&server.setting) != Some(&url)
+        {
+            found.config.remove(&server.setting);
+        }
+
+        // A base URL alone does not say which of several keys it is for.
+        let is_credential =
+            found.credentials.contains_key(&server.key) && (is_added || !own.is_empty());
+        if is_credential && (has_own_setting || !others.is_empty()) {
+            found.config.insert(own_setting, url);
+        }
+    }
+    Ok(found)
 }
 
 /// Whether a new base URL of `provider` could stop calls with one of its `keys`. It does not affect
@@ -296,14 +283,8 @@ async fn use_base_url(provider: &str, keys: &[&v1::Credential], client: &ClientC
 }
 
 async fn refreshes(name: &str, client: &ClientContext) -> Result<Vec<v1::RefreshStatus>> {
-    let request = v1::GetRefreshStatusRequest {
-        workspace: client.workspace.clone(),
-        provider: name.to_owned(),
-        consistent: true,
-        ..Default::default()
-    };
-    let found = client.gateways.read_unless(Code::NotFound, request).await?;
-    Ok(found.map(|found| found.refreshes).unwrap_or_default())
+    let found = queries::find_refreshes(client, &client.workspace, name, "").await?;
+    Ok(found.unwrap_or_default())
 }
 
 /// Lets a command supply the provider's credential from now on.
@@ -322,7 +303,7 @@ async fn switch_to_command(
 
     let written = v1::GetProviderResponse {
         position: answer.position,
-        ..queries::provider(&name, true, client).await?
+        ..queries::provider_response(&name, true, client).await?
     };
     let minting = answer.status.filter(|_| !answer.unchanged_material);
     show_minted(

@@ -28,7 +28,7 @@ use rotate_many::SelectionArgs;
 use serde_json::json;
 
 use crate::common::context::ClientContext;
-use crate::common::deletion::try_delete_all;
+use crate::common::deletion::delete_each;
 use crate::common::hints::warn;
 use crate::common::hints::{hint, note_destinations};
 use crate::common::only_key;
@@ -299,7 +299,6 @@ impl ConfigureArgs {
         let ends = unique(ends.filter(|(_, at_ms)| *at_ms > 0))?;
         let mut scopes = self.scope;
         if let Some(grant) = found {
-            note(&format!("found {}", grant.origin));
             secret_material = grant.secret.into_iter().chain(secret_material).collect();
             if scopes.is_empty() && !material.contains_key("target_audience") {
                 scopes = grant.scopes;
@@ -537,14 +536,15 @@ async fn delete(args: RefreshDeleteArgs, client: &ClientContext) -> Result<ExitC
         .for_deletion()
         .ask_for(provider, &args.credential_key, client)
         .await?;
-    let request = |_| v1::DeleteRefreshRequest {
+    let request = v1::DeleteRefreshRequest {
         workspace: client.workspace.clone(),
         provider: args.provider.clone(),
         credential_key: args.credential_key.clone(),
         revoke: args.cleanup.revoke,
     };
-    let attempted = try_delete_all(client, "refresh of", vec![name], request, |answer| {
-        (answer.deleted, answer.position)
+    let attempted = delete_each("refresh of", vec![name], async |_| {
+        let answer = client.gateways.write(request.clone()).await?;
+        Ok((answer.deleted, answer.position))
     });
     args.cleanup.finish(attempted.await, client).await
 }

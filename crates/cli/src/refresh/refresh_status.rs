@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Result, bail};
+use anyhow::Result;
 use clap::Args;
 use evermint_core::labels::Labels;
 use evermint_process::duration::Time;
@@ -12,7 +12,7 @@ use evermint_report::page::Style;
 use crate::common::context::ClientContext;
 use crate::common::prompt::ProgressLine;
 use crate::common::value::unique;
-use crate::common::{ListArgs, PAGE, ReadArgs, labels};
+use crate::common::{ListArgs, PAGE, ReadArgs, for_each_page, labels, queries};
 use crate::refresh::view::RefreshList;
 
 #[derive(Args, Debug, Default)]
@@ -64,13 +64,8 @@ async fn read_statuses(args: &RefreshStatusArgs, client: &ClientContext) -> Resu
     let consistent = args.read.consistent;
     let mut answer = match &args.provider {
         Some(provider) => {
-            let request = v1::GetRefreshStatusRequest {
-                workspace: client.workspace.clone(),
-                provider: provider.clone(),
-                credential_key: args.credential_key.clone().unwrap_or_default(),
-                consistent,
-            };
-            client.gateways.read(request).await?
+            let key = args.credential_key.as_deref().unwrap_or_default();
+            queries::statuses(client, provider, key, consistent).await?
         }
         None => {
             let query = RefreshQuery {
@@ -115,11 +110,11 @@ pub async fn list(
     query: RefreshQuery,
     client: &ClientContext,
 ) -> Result<v1::ListRefreshesResponse> {
-    let mut request = v1::ListRefreshesRequest {
+    let request = |page_token| v1::ListRefreshesRequest {
         workspace: workspaces.workspace(client),
         all_workspaces: workspaces.all_workspaces,
         page_size: PAGE,
-        page_token: String::new(),
+        page_token,
         consistent: query.consistent,
         problems: query.problems,
         labels: query.labels.clone(),
@@ -127,28 +122,22 @@ pub async fn list(
 
     let mut all = v1::ListRefreshesResponse::default();
     let mut line = ProgressLine::default();
-    loop {
-        let mut page = client.gateways.read(request.clone()).await?;
-
-        all.refreshes.append(&mut page.refreshes);
-        all.expired_static.append(&mut page.expired_static);
-        all.refused_keys.append(&mut page.refused_keys);
-        all.routes_without_key.append(&mut page.routes_without_key);
-        if page.next_page_token.is_empty() {
-            all.refreshes
-                .sort_by_cached_key(|refresh| refresh.provider_created_at_ms);
-            return Ok(v1::ListRefreshesResponse {
-                position: page.position,
-                staleness_ms: page.staleness_ms,
-                server_time_ms: page.server_time_ms,
-                ..all
-            });
+    for_each_page(client, request, |page| {
+        all.refreshes.extend(page.refreshes);
+        all.expired_static.extend(page.expired_static);
+        all.refused_keys.extend(page.refused_keys);
+        all.routes_without_key.extend(page.routes_without_key);
+        all.position = page.position;
+        all.staleness_ms = page.staleness_ms;
+        all.server_time_ms = page.server_time_ms;
+        if !page.next_page_token.is_empty() {
+            line.show(&format!("{} refreshes read", all.refreshes.len()));
         }
+        Ok(page.next_page_token)
+    })
+    .await?;
 
-        if page.next_page_token == request.page_token {
-            bail!("the gateway repeats a page of the list");
-        }
-        request.page_token = page.next_page_token;
-        line.show(&format!("{} refreshes read", all.refreshes.len()));
-    }
+    all.refreshes
+        .sort_by_cached_key(|refresh| refresh.provider_created_at_ms);
+    Ok(all)
 }

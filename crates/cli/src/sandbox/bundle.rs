@@ -7,13 +7,12 @@ use evermint_proto::json::Date;
 use evermint_proto::v1;
 use evermint_proto::v1::auth::Place;
 use evermint_report::page::{Cell, Page, Row, Tone, span};
-use evermint_report::words::{name, verdict_cell};
 use serde::ser::Error as _;
 use serde::{Serialize, Serializer};
 use serde_json::{Value, json};
 
-use super::environment::{endpoint, problems};
-use crate::common::hints::{self, hint};
+use super::environment::{endpoint, problems, unavailable_cell};
+use crate::common::hints::hint;
 use crate::common::out::Render;
 use crate::common::view::{paragraph, text_cell};
 
@@ -177,16 +176,7 @@ fn token_cell(token: Option<&v1::Token>, unavailable: Option<&v1::Unavailable>) 
             let bytes: usize = token.values.values().map(String::len).sum();
             Cell::new(format!("{bytes} bytes"), Tone::Good)
         }
-        (None, Some(why)) if why.cause.is_empty() => verdict_cell(&name(why.verdict())),
-        (None, Some(why)) if why.verdict() == v1::Verdict::Unspecified => why.cause.as_str().into(),
-        (None, Some(why)) => {
-            let text = format!(
-                "{}: {}",
-                name(why.verdict()),
-                hints::target().complete(&why.cause)
-            );
-            Cell::new(text, Tone::Bad)
-        }
+        (None, Some(why)) => unavailable_cell(why),
         (None, None) => Cell::none(),
     }
 }

@@ -4,7 +4,7 @@
 use evermint_proto::json::Date;
 use evermint_proto::v1;
 use evermint_report::page::{Cell, Page, Row, Tone};
-use evermint_report::words::name;
+use evermint_report::words::{name, verdict_cell};
 use serde::Serialize;
 
 use crate::common::hints::{self, hint};
@@ -117,22 +117,25 @@ pub(crate) fn problems(problems: &[v1::Problem], page: &mut Page) {
     paragraph(lines, page);
 }
 
+/// Why a sandbox gets no token.
+pub(super) fn unavailable_cell(why: &v1::Unavailable) -> Cell {
+    let verdict = name(why.verdict());
+    if why.cause.is_empty() {
+        verdict_cell(&verdict)
+    } else if why.verdict() == v1::Verdict::Unspecified {
+        why.cause.as_str().into()
+    } else {
+        let cause = hints::target().complete(&why.cause);
+        Cell::new(format!("{verdict}: {cause}"), Tone::Bad)
+    }
+}
+
 impl VariableView {
     fn value_cell(&self) -> Cell {
         match (&self.value, self.length, &self.unavailable) {
             (Some(value), _, _) if !self.secret => text_cell(value),
             (_, Some(length), _) => Cell::new(format!("{length} bytes"), Tone::Good),
-            (_, None, Some(why)) if why.verdict() == v1::Verdict::Unspecified => {
-                text_cell(&why.cause)
-            }
-            (_, None, Some(why)) => {
-                let text = format!(
-                    "{}: {}",
-                    name(why.verdict()),
-                    hints::target().complete(&why.cause)
-                );
-                Cell::new(text, Tone::Bad)
-            }
+            (_, None, Some(why)) => unavailable_cell(why),
             (_, None, None) => Cell::none(),
         }
     }

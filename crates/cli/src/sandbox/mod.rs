@@ -237,10 +237,10 @@ async fn delete(args: DeleteArgs, client: &ClientContext) -> Result<()> {
         workspace: client.workspace.clone(),
         name,
     };
-    let deleted = delete_all(client, "sandbox", args.names, request, |answer| {
+    delete_all(client, "sandbox", args.names, request, |answer| {
         (answer.deleted, answer.position)
-    });
-    client.out.show(&deleted.await?)
+    })
+    .await
 }
 
 async fn detach(args: DetachArgs, client: &ClientContext) -> Result<()> {

@@ -111,10 +111,10 @@ impl WebhookCommand {
                     workspace: workspace.clone(),
                     name,
                 };
-                let deleted = delete_all(client, "webhook", args.names, request, |answer| {
+                delete_all(client, "webhook", args.names, request, |answer| {
                     (answer.deleted, answer.position)
-                });
-                client.out.show(&deleted.await?)
+                })
+                .await
             }
         }
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use clap::{Arg, Command};
-use evermint_cli::common::{ListArgs, PAGE, queries};
+use evermint_cli::common::PAGE;
 use evermint_core::suggestion::quoted;
 use evermint_process::stdio;
 use evermint_proto::v1;
@@ -119,6 +119,7 @@ fn find_option<'a>(command: &'a Command, word: &str) -> Option<&'a Arg> {
     }
 }
 
+/// The names in the first page of the list.
 async fn look_up(place: Place) -> Result<Vec<String>> {
     // `whoami` has no options besides those of every client.
     let line = ["evermint", "whoami"].map(str::to_owned).into_iter();
@@ -128,11 +129,13 @@ async fn look_up(place: Place) -> Result<Vec<String>> {
 
     Ok(match place.kind {
         Kind::Provider => {
-            let providers = queries::providers(&ListArgs::default(), &client).await?;
-            providers
-                .into_iter()
-                .map(|provider| provider.name)
-                .collect()
+            let request = v1::ListProvidersRequest {
+                workspace: client.workspace.clone(),
+                page_size: PAGE,
+                ..Default::default()
+            };
+            let providers = client.gateways.read(request).await?.providers;
+            providers.into_iter().map(|found| found.name).collect()
         }
         Kind::Sandbox => {
             let request = v1::ListSandboxesRequest {

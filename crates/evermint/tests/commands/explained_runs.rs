@@ -161,13 +161,6 @@ async fn a_failed_run_ends_with_what_the_agent_has_seen() {
             format!(r#"{CURL} -H "x-key: $CRM_KEY" $API/200"#),
             "may not be sent in this part",
         ),
-        (
-            format!(
-                "{CURL} --cacert /dev/null --capath /nowhere https://{}/200",
-                crm.host
-            ),
-            "does not trust the agent's CA",
-        ),
     ] {
         let ran = crm.run(&["--provider=crm"], &script);
         assert!(
@@ -380,7 +373,7 @@ async fn the_table_of_calls_does_not_give_an_allow_rule_as_the_reason_for_a_refu
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_run_with_a_refused_key_says_that_its_command_is_failing_and_why() {
+async fn a_run_with_a_refused_key_says_that_its_command_is_failing_and_explain_says_why() {
     let env = TestEnv::start_without_auth(|dir, settings| {
         let key = dir.join("vault-key");
         std::fs::write(&key, LIVE_KEY).unwrap();
@@ -395,13 +388,14 @@ async fn a_run_with_a_refused_key_says_that_its_command_is_failing_and_why() {
 
     let ran = crm.run(&["--provider=read"], &format!("{CURL} {WITH_KEY} $API/401"));
 
-    let [refusal, cause] = last_lines(&ran)[..] else {
+    let [refusal] = last_lines(&ran)[..] else {
         panic!("{}", ran.err);
     };
     assert!(refusal.contains("its command is failing"), "{refusal}");
     // This line has the text that sandboxes can read.
     assert!(!refusal.contains("No such file"), "{refusal}");
-    assert!(cause.contains("No such file"), "{cause}");
+    let explained = crm.env.run_ok(&["explain", "read"]).out;
+    assert!(explained.contains("No such file"), "{explained}");
     crm.env.stop().await;
 }
 
@@ -452,45 +446,6 @@ async fn the_rule_that_would_allow_graphql_comes_with_a_caution() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn verbose_names_a_provider_of_models_that_has_no_route() {
-    let crm = Crm::start().await;
-    let is_named = || {
-        let ran = crm.run(&["--provider=crm", "-v"], "exit 3");
-        ran.err.contains("provider crm has no route")
-    };
-    assert!(is_named());
-
-    let route = "inference set --provider=crm --model=m-1 --no-check";
-    crm.env.cli().run(route).succeeds();
-    assert!(!is_named());
-    crm.env.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_rejected_call_names_the_route_that_replaced_its_model() {
-    let crm = Crm::start().await;
-    let route = "inference set --provider=crm --model=m-1 --no-check";
-    crm.env.cli().run(route).succeeds();
-
-    for (model, status, is_named) in [
-        ("m-2", 400, true),
-        ("m-2", 404, true),
-        ("m-2", 429, false),
-        ("m-1", 400, false),
-        ("m-1", 404, false),
-    ] {
-        let script = format!(
-            r#"curl -sSf -H 'x-status: {status}' $OPENAI_BASE_URL/chat/completions -d '{{"model": "{model}"}}'"#
-        );
-        let ran = crm.run(&["--provider=crm"], &script);
-        let line = last_lines(&ran)[0];
-        let hint = "route inference.local replaced the program's model with m-1";
-        assert_eq!(line.contains(hint), is_named, "{line}");
-    }
-    crm.env.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn the_url_of_a_local_server_without_tls_is_corrected_to_http() {
     let crm = Crm::start().await;
     let without_scheme = "inference set --provider=crm --model=m-1 --url=localhost:11434";
@@ -506,65 +461,6 @@ async fn the_url_of_a_local_server_without_tls_is_corrected_to_http() {
 
     let said = String::from_utf8_lossy(&checked.stderr);
     assert!(said.contains("use http:// in its URL"), "{said}");
-    crm.env.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_refusal_names_the_variable_of_a_header_with_the_keys_owner() {
-    let crm = Crm::start().await;
-    for (header, status, variable) in [
-        ("OpenAI-Organization", 401, "OPENAI_ORG_ID"),
-        ("OpenAI-Project", 401, "OPENAI_PROJECT_ID"),
-        ("x-goog-user-project", 403, "GOOGLE_CLOUD_QUOTA_PROJECT"),
-    ] {
-        let script = format!("{CURL} {WITH_KEY} -H '{header}: former-owner' $API/{status}");
-        let ran = crm.run(&["--provider=crm"], &script);
-        assert!(last_lines(&ran)[0].contains(variable), "{}", ran.err);
-        assert!(!ran.err.contains("former-owner"), "{}", ran.err);
-    }
-    crm.env.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_base_url_that_the_program_does_not_get_is_named_only_if_it_may_matter() {
-    const HINT: &str = "without a route the agent does not give the program that URL";
-
-    let crm = Crm::start().await;
-    let (_, port) = crm.host.split_once(':').unwrap();
-    let profile = format!(
-        "id: regional\ncredentials: [{{name: key, env_vars: [CRM_KEY], auth_style: bearer}}]\n\
-         config: [{{name: CRM_BASE_URL, aliases: [base_url], format: url}}]\n\
-         endpoints: [{{host: 127.0.0.1, port: {port}}}, {{host: localhost, port: {port}}}]\n\
-         inference: [{{base_url: 'http://127.0.0.1:{port}/v1', base_url_from: [CRM_BASE_URL]}}]\n"
-    );
-    crm.env.write("regional.yaml", &profile);
-    crm.env.write("key", LIVE_KEY);
-    for line in [
-        "provider profile import regional.yaml",
-        &format!(
-            "provider create eu --type=regional --credential=CRM_KEY=@key --config=base_url=http://localhost:{port}/v1"
-        ),
-        "provider create openai --type=openai --credential=OPENAI_API_KEY=@key --config=base_url=https://eu.api.openai.com/v1",
-    ] {
-        crm.env.cli().run(line).succeeds();
-    }
-
-    let at_default = format!("{CURL} {WITH_KEY} $API/401");
-    let at_base_url = format!("{CURL} {WITH_KEY} http://localhost:{port}/401");
-    for (options, script, is_named) in [
-        (&["--provider=openai", "-v"][..], "true", true),
-        (&["--provider=openai"], "true", false),
-        (&["--provider=eu"], &at_default, true),
-        (&["--provider=eu"], &at_base_url, false),
-    ] {
-        let ran = crm.run(options, script);
-        assert_eq!(ran.err.contains(HINT), is_named, "{script}\n{}", ran.err);
-    }
-
-    let ran = crm.run(&["--provider=openai", "-v"], "true");
-    for part in ["eu.api.openai.com", "set OPENAI_BASE_URL"] {
-        assert!(ran.err.contains(part), "{}", ran.err);
-    }
     crm.env.stop().await;
 }
 
@@ -604,24 +500,6 @@ async fn a_stored_provider_is_suggested_only_for_a_last_call_that_may_have_neede
                 .is_none_or(|(line, part)| line.contains(part))
         );
     }
-    crm.env.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_refused_handshake_is_named_although_calls_to_other_hosts_have_worked() {
-    let crm = Crm::start().await;
-    let other = crm.host.replace("127.0.0.1", "localhost");
-    let script = format!(
-        "{CURL} http://{other}/200; {CURL} --cacert /dev/null --capath /nowhere https://{}/200",
-        crm.host
-    );
-
-    let ran = crm.run(&["--provider=crm", "--allow-local", &other], &script);
-
-    assert!(
-        matches!(last_lines(&ran)[..], [line] if line.contains("$NODE_EXTRA_CA_CERTS")),
-        "{ran:#?}"
-    );
     crm.env.stop().await;
 }
 
@@ -668,29 +546,6 @@ async fn a_failed_run_adds_only_json_to_a_json_log() {
             }
             assert!(ran.err.contains(expected), "{filter}: {}", ran.err);
         }
-    }
-    crm.env.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_token_for_eks_needs_live_credentials_only_if_placeholders_have_signed_it() {
-    let crm = Crm::start().await;
-    for line in [
-        "sandbox create eks",
-        "sandbox attach eks crm --variable=CRM_KEY=AWS_ACCESS_KEY_ID",
-    ] {
-        crm.env.cli().run(line).succeeds();
-    }
-
-    for (key_id, is_suggested) in [("$AWS_ACCESS_KEY_ID", true), ("AKIAOWN", false)] {
-        let script = format!(
-            r#"token=$(printf %s "https://sts.amazonaws.com/?X-Amz-Credential={key_id}%2F20260716" | base64 | tr -d '\n=' | tr +/ -_)
-               {CURL} -H "authorization: Bearer k8s-aws-v1.$token" $API/401"#
-        );
-        let ran = crm.run(&["--sandbox=eks"], &script);
-        let line = last_lines(&ran)[0];
-        assert!(line.contains("token for EKS"), "{line}");
-        assert_eq!(line.contains("--metadata aws"), is_suggested, "{line}");
     }
     crm.env.stop().await;
 }

@@ -170,9 +170,6 @@ fn slips_of_an_admin_mix_up_no_colleagues() {
 
     let trail = host.run("evermint audit --who person:ki");
     assert!(trail.contains("of-ki") && !trail.contains("kim"), "{trail}");
-
-    let changed = host.run("evermint person update kim --role reader@taem 2>&1");
-    assert!(changed.contains("workspace taem is empty"), "{changed}");
 }
 
 #[test]

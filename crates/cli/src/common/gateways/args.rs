@@ -63,9 +63,6 @@ pub struct ClientArgs {
     /// Whether destructive calls report their cluster on standard error.
     #[arg(skip)]
     pub reports_cluster: bool,
-    /// A context that may have what a given gateway needs, for the remedy of an error.
-    #[arg(skip)]
-    pub unused_context: Option<String>,
     /// With any of these, the command must not change anything.
     #[arg(skip)]
     pub conflicts: Vec<Conflict>,

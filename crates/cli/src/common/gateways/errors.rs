@@ -49,18 +49,14 @@ pub(super) fn explain_for(url: &str, status: &Status, login: Option<&Login>) -> 
         }
     };
 
-    match remedy(url, status, login) {
+    match remedy(status, login) {
         Some(advice) => advised(problem, advice),
         None => anyhow::anyhow!(problem),
     }
 }
 
 /// What the operator can do about an error, chosen by its gRPC code and the gateway's reason.
-fn remedy(url: &str, status: &Status, login: Option<&Login>) -> Option<String> {
-    if let Some(remedy) = remedies::for_admin_port(url, status) {
-        return Some(remedy);
-    }
-
+fn remedy(status: &Status, login: Option<&Login>) -> Option<String> {
     // Without any reason, the error is from the connection and not from a gateway.
     let has_reason = status.metadata().contains_key(REASON);
 
@@ -122,14 +118,7 @@ fn remedy(url: &str, status: &Status, login: Option<&Login>) -> Option<String> {
         }
         // The message says what is wrong with each field.
         (Code::InvalidArgument, _) if hints::is_short() => return None,
-        (Code::InvalidArgument, _) if !hints::takes_provider_inputs() => {
-            "correct the named fields; see --help for options"
-        }
-        (Code::InvalidArgument, _) => &format!(
-            "correct the named fields; see --help for options, and {} for the inputs of a \
-                 provider type",
-            hint!("provider profile show TYPE")
-        ),
+        (Code::InvalidArgument, _) => "correct the named fields; see --help for options",
         (_, Some(Reason::Unauthenticated)) => &login?.remedy(),
         // The message names the command with which an admin repairs a personal token.
         (_, Some(Reason::TokenExpired | Reason::TokenRevoked))

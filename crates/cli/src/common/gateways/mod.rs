@@ -93,14 +93,14 @@ enum Retry {
 /// Adds the admin token to a call, and asks for a state with all earlier writes.
 #[derive(Clone)]
 pub struct CallMetadata {
-    bearer: Bearer,
+    bearer: Option<MetadataValue<Ascii>>,
     min_position: u64,
 }
 
 impl Interceptor for CallMetadata {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
         let entries = request.metadata_mut();
-        if let Some(token) = &self.bearer.0 {
+        if let Some(token) = &self.bearer {
             entries.insert("authorization", token.clone());
         }
         entries.insert(metadata::CATCH_UP, MetadataValue::from_static("1"));
@@ -111,24 +111,19 @@ impl Interceptor for CallMetadata {
     }
 }
 
-/// The admin token, if there is one.
-#[derive(Clone)]
-struct Bearer(Option<MetadataValue<Ascii>>);
-
-impl Bearer {
-    fn read(path: Option<&Path>) -> Result<Self> {
-        let Some(path) = path else {
-            return Ok(Self(None));
-        };
-        let file = evermint_files::shown(path);
-        let text = evermint_files::read_token(path)
-            .with_context(|| format!("cannot read the admin token from {file}"))?;
-        let invalid = format!("{file} holds no token: it contains control characters");
-        let value = format!("Bearer {}", *text).into_bytes().try_into();
-        let mut value: MetadataValue<Ascii> = value.map_err(|_| usage(invalid))?;
-        value.set_sensitive(true);
-        Ok(Self(Some(value)))
-    }
+/// The header with the admin token, if there is one.
+fn read_bearer(path: Option<&Path>) -> Result<Option<MetadataValue<Ascii>>> {
+    let Some(path) = path else {
+        return Ok(None);
+    };
+    let file = evermint_files::shown(path);
+    let text = evermint_files::read_token(path)
+        .with_context(|| format!("cannot read the admin token from {file}"))?;
+    let invalid = format!("{file} holds no token: it contains control characters");
+    let value = format!("Bearer {}", *text).into_bytes().try_into();
+    let mut value: MetadataValue<Ascii> = value.map_err(|_| usage(invalid))?;
+    value.set_sensitive(true);
+    Ok(Some(value))
 }
 
 impl Gateways {
@@ -143,7 +138,7 @@ impl Gateways {
 
     /// Creates the clients, without connecting.
     pub fn new(args: &ClientArgs) -> Result<Self> {
-        let bearer = Bearer::read(args.admin_token_file.as_deref())?;
+        let bearer = read_bearer(args.admin_token_file.as_deref())?;
         personal::reserve_port(&args.gateway, args.admin_token_file.as_deref());
 
         let mut endpoints = Vec::new();
@@ -154,7 +149,7 @@ impl Gateways {
                     "a client certificate is not sent to {url}: use https"
                 )));
             }
-            if bearer.0.is_some() && !is_private(&gateway) {
+            if bearer.is_some() && !is_private(&gateway) {
                 return Err(usage(format!(
                     "the admin token is not sent to {url} in clear text: use https"
                 )));
@@ -179,22 +174,15 @@ impl Gateways {
     }
 
     /// Sends calls to the first gateway that accepts a connection, even if it is unhealthy.
-    pub(crate) fn without_probes(self) -> Self {
-        Self {
-            uses_probes: false,
-            ..self
-        }
+    pub(crate) fn without_probes(mut self) -> Self {
+        self.uses_probes = false;
+        self
     }
 
     /// Sends no bearer token.
-    pub(crate) fn without_token(self) -> Self {
-        Self {
-            login: Login {
-                token_file: None,
-                ..self.login.clone()
-            },
-            ..self
-        }
+    pub(crate) fn without_token(mut self) -> Self {
+        self.login.token_file = None;
+        self
     }
 
     /// The context that the gateways or their credentials come from.
@@ -429,7 +417,7 @@ impl Gateways {
             let url = &self.endpoints.all()[index].url;
             let unreadable = |e| explain(url, &Status::unauthenticated(format!("{e}")));
             let call_metadata = CallMetadata {
-                bearer: Bearer::read(self.login.token_file.as_deref()).map_err(unreadable)?,
+                bearer: read_bearer(self.login.token_file.as_deref()).map_err(unreadable)?,
                 min_position: self.written.load(Ordering::Relaxed),
             };
             match call(InterceptedService::new(channel, call_metadata)).await {

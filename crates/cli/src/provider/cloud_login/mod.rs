@@ -20,6 +20,7 @@ use evermint_proto::v1;
 pub(super) use self::settings::ToolSettings;
 pub(super) use self::source::LoginSource;
 use crate::personal::ReplicaDirectory;
+use crate::provider::saved_command;
 
 /// A login that has been tried, and has printed a token.
 pub(super) struct CloudLogin {
@@ -47,8 +48,7 @@ impl CloudLogin {
 
     /// Warns if the saved command with the name `previous` was for somebody else.
     pub(super) fn warn_of_switch(&self, previous: &str, replica: &ReplicaDirectory) {
-        let text = std::fs::read(replica.commands_dir().join(format!("{previous}.json")));
-        if let Ok(previous) = serde_json::from_slice::<CommandLine>(&text.unwrap_or_default())
+        if let Some(previous) = saved_command::load(replica, previous)
             && let (Some(old), Some(new)) = (identity(&previous), identity(&self.line))
             && old != new
         {
@@ -75,7 +75,7 @@ impl CloudLogin {
         replica: &ReplicaDirectory,
         workspace: &str,
     ) -> Result<v1::ConfigureRefreshRequest> {
-        let name = super::saved_command::save(self.tool.program(), &self.line, replica, workspace)?;
+        let name = saved_command::save(self.tool.program(), &self.line, replica, workspace)?;
 
         Ok(v1::ConfigureRefreshRequest {
             credential_key: self.key.to_string(),
@@ -89,8 +89,7 @@ impl CloudLogin {
 
 /// The scope for which the saved command `name` asks az.
 pub(super) fn saved_scope(replica: &ReplicaDirectory, name: &str) -> Option<String> {
-    let text = std::fs::read(replica.commands_dir().join(format!("{name}.json"))).ok()?;
-    let line: CommandLine = serde_json::from_slice(&text).ok()?;
+    let line = saved_command::load(replica, name)?;
     let mut words = line.command.iter().skip_while(|word| *word != "--resource");
     words.nth(1).map(|resource| format!("{resource}/.default"))
 }

@@ -10,12 +10,13 @@ use evermint_core::spent::REFRESH_TOKEN;
 use evermint_core::strategy::Strategy;
 use evermint_process::exit::{advised, usage};
 use evermint_proto::v1;
+use tonic::Code;
 
 use super::args::LoginArgs;
 use crate::common::context::ClientContext;
 use crate::common::hints::hint;
+use crate::common::queries;
 use crate::common::value::ValueReader;
-use crate::common::{ListArgs, queries};
 
 pub(super) use evermint_core::profile::login::setting;
 
@@ -129,8 +130,13 @@ impl Draft {
         name: &str,
         client: &ClientContext,
     ) -> Result<Option<v1::Provider>> {
-        let all = queries::providers(&ListArgs::default(), client).await?;
-        Ok(all.into_iter().find(|provider| provider.name == name))
+        let request = v1::GetProviderRequest {
+            workspace: client.workspace.clone(),
+            name: name.to_owned(),
+            consistent: false,
+        };
+        let found = client.gateways.read_unless(Code::NotFound, request).await?;
+        Ok(found.and_then(|found| found.provider))
     }
 
     fn refuse_unused_values(&self) -> Result<()> {
@@ -257,7 +263,16 @@ impl Draft {
             .forgotten
             .iter()
             .filter(|name| !self.config.contains_key(**name));
-        let credentials = self.credentials.clone().into_iter();
+        let credentials = self.credentials.clone().into_iter().map(|(name, value)| {
+            let expires_at_ms = None;
+            (
+                name,
+                v1::StaticCredential {
+                    value,
+                    expires_at_ms,
+                },
+            )
+        });
 
         v1::CreateProviderLinkRequest {
             workspace: client.workspace.clone(),
@@ -265,17 +280,7 @@ impl Draft {
             r#type: self.profile.id.to_string(),
             config: self.config.clone(),
             delete_config: stale.map(|name| (*name).to_owned()).collect(),
-            credentials: credentials
-                .map(|(name, value)| {
-                    (
-                        name,
-                        v1::StaticCredential {
-                            value,
-                            expires_at_ms: None,
-                        },
-                    )
-                })
-                .collect(),
+            credentials: credentials.collect(),
             refresh: Some(v1::ConfigureRefreshRequest {
                 credential_key: self
                     .key

@@ -1,5 +1,5 @@
 //! Advice for a `provider login` that cannot start, because the provider's login or key is kept
-//! elsewhere: in gcloud, in a password manager, or as a static key.
+//! elsewhere: in gcloud, or in a password manager.
 
 use std::process::ExitCode;
 
@@ -45,12 +45,9 @@ async fn renewal(name: &str, client: &ClientContext) -> Option<(&'static str, St
         .await
         .ok()?
         .refreshes;
-    let status = match &refreshes[..] {
-        [status] => status,
-        [] => return static_renewal(name, client).await,
-        _ => return None,
+    let [status] = &refreshes[..] else {
+        return None;
     };
-
     let source = match status.strategy.parse().ok()? {
         Strategy::Exec => "uses a command",
         Strategy::GoogleAuthorizedUser => "uses a copy of gcloud's login",
@@ -63,23 +60,4 @@ async fn renewal(name: &str, client: &ClientContext) -> Option<(&'static str, St
         explain::remedy(status, &hints::target())
     };
     Some((source, advice))
-}
-
-async fn static_renewal(name: &str, client: &ClientContext) -> Option<(&'static str, String)> {
-    let provider = queries::provider(name, false, client)
-        .await
-        .ok()?
-        .provider?;
-    let [credential] = &provider.credentials[..] else {
-        return None;
-    };
-
-    let update = hint!(
-        "provider update {} --credential {}=@FILE",
-        name,
-        credential.key
-    );
-    let help = hint!("provider login --help");
-    let advice = format!("{update} replaces the key; to set up a login, see {help}");
-    Some(("has a static key", advice))
 }

@@ -11,6 +11,7 @@ mod browser;
 mod cluster;
 pub(crate) mod discover;
 mod draft;
+
 mod elsewhere;
 mod hosted;
 mod identity_provider;
@@ -26,7 +27,6 @@ use browser::Redirect;
 use discover::{Discovery, here};
 use draft::{Draft, setting};
 use evermint_core::credential::RefreshConfig;
-use evermint_core::login_material::{ASK_FOR_REFRESH_TOKEN, LoginMaterial};
 use evermint_core::profile::Profile;
 use evermint_core::profile::login::ExpectedIssuer;
 use evermint_core::profile::refresh::RefreshRequest;
@@ -40,7 +40,6 @@ use evermint_proto::v1;
 use url::Url;
 
 use crate::common::context::ClientContext;
-use crate::common::hints;
 use crate::provider::calls;
 
 pub async fn login(args: LoginArgs, client: &ClientContext) -> Result<ExitCode> {
@@ -50,7 +49,6 @@ pub async fn login(args: LoginArgs, client: &ClientContext) -> Result<ExitCode> 
         Ok(draft) => draft,
         Err(error) => return Err(elsewhere::advise(error, &args, client).await),
     };
-
     let stored = draft.setting(setting::SERVER).map(Url::parse).transpose();
     let server = args
         .discover
@@ -154,46 +152,31 @@ fn refuse_unused_options(args: &LoginArgs, draft: &Draft, has_server: bool) -> R
 
     let has_user = strategy == OAuth2RefreshToken;
     let has_identity_provider = draft.setting(setting::IDENTITY_PROVIDER).is_some();
-    let without_server = "without --discover";
-    let without_user = "with this strategy";
     let has_device_page = args.device_authorization_endpoint.is_some();
     let has_redirect = args.browser || args.redirect_uri.is_some();
 
-    let unused = [
-        (
-            !has_server && args.client_metadata_url.is_some(),
-            "--client-metadata-url",
-            without_server,
-        ),
-        (
-            !has_server && args.assume_pkce,
-            "--assume-pkce",
-            without_server,
-        ),
-        (
-            !has_server && args.identity_provider.is_some(),
-            "--identity-provider",
-            without_server,
-        ),
-        (!has_server && !has_user, "--strategy", without_server),
-        (
-            !has_user && (args.device || has_device_page),
-            "--device",
-            without_user,
-        ),
-        (!has_user && args.assume_pkce, "--assume-pkce", without_user),
-        (!has_user && args.hosted, "--hosted", without_user),
-        (
-            !has_user && !has_identity_provider && has_redirect,
-            "a redirect",
-            without_user,
-        ),
+    let for_server = [
+        (args.client_metadata_url.is_some(), "--client-metadata-url"),
+        (args.assume_pkce, "--assume-pkce"),
+        (args.identity_provider.is_some(), "--identity-provider"),
+        (!has_user, "--strategy"),
+    ];
+    let for_user = [
+        (args.device || has_device_page, "--device"),
+        (args.assume_pkce, "--assume-pkce"),
+        (args.hosted, "--hosted"),
+        (has_redirect && !has_identity_provider, "a redirect"),
     ];
 
-    match unused.into_iter().find(|(is_unused, ..)| *is_unused) {
-        Some((_, option, why)) => Err(usage(format!("{option} would have no effect {why}"))),
-        None => Ok(()),
+    for (options, apply, why) in [
+        (for_server, has_server, "without --discover"),
+        (for_user, has_user, "with this strategy"),
+    ] {
+        if !apply && let Some((_, option)) = options.iter().find(|(is_given, _)| *is_given) {
+            return Err(usage(format!("{option} would have no effect {why}")));
+        }
     }
+    Ok(())
 }
 
 /// Lets the user log in, and puts the grant into the draft.
@@ -224,16 +207,6 @@ async fn log_in(
         Flow::Device => on_device(draft, &plan, &request).await?,
         Flow::Redirect => in_browser(args, draft, &plan, request, discovery).await?,
     };
-
-    // The short output has this warning after the result, for a browser's login too.
-    if let LoginMaterial::AccessToken(token) = LoginMaterial::parse(&grant.material)
-        && token.expires_at.is_some()
-        && !hints::is_short()
-    {
-        note(&format!(
-            "warning: the issuer gave no refresh token, so this login ends with its access token; {ASK_FOR_REFRESH_TOKEN}"
-        ));
-    }
 
     draft.connect(&grant.connection, &plan.config)?;
     draft.offer(

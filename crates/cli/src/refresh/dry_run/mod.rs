@@ -7,12 +7,11 @@ use std::process::ExitCode;
 use anyhow::Result;
 use clap::Args;
 use evermint_process::duration::Time;
-use evermint_process::exit::{advised, success_if};
+use evermint_process::exit::success_if;
 use evermint_proto::v1;
 
 use crate::common::context::ClientContext;
-use crate::common::hints::hint;
-use crate::common::queries;
+use crate::common::{no_credential, queries};
 use crate::refresh::dry_run::view::{DryRunView, DryRunViews};
 
 pub const EXAMPLES: &str = "\
@@ -43,8 +42,14 @@ pub struct TestArgs {
 pub async fn test(args: TestArgs, client: &ClientContext) -> Result<ExitCode> {
     let keys = match args.credential_key {
         Some(key) => vec![key],
-        None => credential_keys(client, &args.provider).await?,
+        None => {
+            let provider = queries::provider(&args.provider, false, client).await?;
+            provider.credentials.into_iter().map(|c| c.key).collect()
+        }
     };
+    if keys.is_empty() {
+        return Err(no_credential(&args.provider, ""));
+    }
     let mut views = DryRunViews::default();
     for credential_key in keys {
         let request = v1::TestCredentialRequest {
@@ -64,21 +69,4 @@ pub async fn test(args: TestArgs, client: &ClientContext) -> Result<ExitCode> {
     client.out.show(&views)?;
     let failed = views.credentials.iter().any(DryRunView::has_failed);
     Ok(success_if(!failed))
-}
-
-/// The keys of a provider's credentials.
-async fn credential_keys(client: &ClientContext, name: &str) -> Result<Vec<String>> {
-    let found = queries::provider(name, false, client).await?.provider;
-    let credentials = found.unwrap_or_default().credentials;
-    if credentials.is_empty() {
-        return Err(advised(
-            format!("provider {name} has no credential"),
-            format!(
-                "{} shows how to add one that is minted, and {} adds a static one",
-                hint!("provider refresh configure --help"),
-                hint!("provider update {} --credential KEY=@FILE", name)
-            ),
-        ));
-    }
-    Ok(credentials.into_iter().map(|c| c.key).collect())
 }

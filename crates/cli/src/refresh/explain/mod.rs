@@ -5,15 +5,13 @@ pub mod view;
 
 use anyhow::Result;
 use evermint_core::refused_key::expired_remedy;
-use evermint_process::exit::advised;
 use evermint_proto::json::Date;
 use evermint_proto::v1;
 use evermint_report::explain::Explanation;
 
 use crate::common::context::ClientContext;
-use crate::common::hints::{self, hint};
-use crate::common::queries;
 use crate::common::value::user_id;
+use crate::common::{hints, no_credential, queries};
 use crate::refresh::explain::view::Explanations;
 use crate::{connector, refresh};
 
@@ -41,32 +39,22 @@ impl ExplainArgs {
         // The name may be that of a connector. If it is neither, report the error about the
         // provider.
         if answer.is_err() || self.user.is_some() {
-            match connector::explain::find(&self.provider, client).await {
-                Ok(found) => return connector::explain::show(found, self.user, client).await,
+            match queries::connector(&self.provider, false, client).await {
+                Ok(found) => {
+                    let found = found.connector.unwrap_or_default();
+                    return connector::explain::show(found, self.user, client).await;
+                }
                 Err(error) if self.user.is_some() => return Err(error),
                 Err(_) => {}
             }
         }
 
         let answer = answer?;
-        let provider = queries::provider(&self.provider, false, client)
-            .await?
-            .provider
-            .unwrap_or_default();
+        let provider = queries::provider(&self.provider, false, client).await?;
         let mut static_credentials = provider.credentials;
         static_credentials.retain(|c| !c.refreshed && (key.is_empty() || c.key == key));
         if answer.refreshes.is_empty() && static_credentials.is_empty() {
-            let provider = &self.provider;
-            let key = self.credential_key.map(|key| format!(" {key}"));
-            let key = key.unwrap_or_default();
-            return Err(advised(
-                format!("provider {provider} has no credential{key}"),
-                format!(
-                    "{} shows its credentials, and {} how to add a refresh",
-                    hint!("provider get {}", provider),
-                    hint!("provider refresh configure --help")
-                ),
-            ));
+            return Err(no_credential(&self.provider, key));
         }
 
         let cluster = queries::cluster(client).await?;

@@ -18,6 +18,7 @@ use crate::common::context::ClientContext;
 use crate::common::deletion::Attempted;
 use crate::common::hints::hint;
 use crate::common::view::Deletion;
+use crate::common::{PAGE, for_each_page};
 use crate::provider::consent::ConsentArgs;
 use crate::provider::erasure::ErasureArgs;
 
@@ -62,8 +63,7 @@ impl CleanupArgs {
                 Err(error) => failure = failure.or(Some(error)),
             }
         }
-        let done = Attempted { done, failure }.into_result(client)?;
-        client.out.show(&done)?;
+        let done = Attempted { done, failure }.show(client)?;
         self.erasure.wait(&done, client).await?;
 
         Ok(match self.wait {
@@ -177,29 +177,23 @@ async fn list(
     position: u64,
     client: &ClientContext,
 ) -> Result<v1::ListRevocationsResponse> {
-    let mut all = v1::ListRevocationsResponse::default();
-    loop {
-        let request = v1::ListRevocationsRequest {
-            workspace: client.workspace.clone(),
-            provider: provider.to_owned(),
-            position,
-            page_size: crate::common::PAGE,
-            page_token: all.next_page_token.clone(),
-        };
-        let mut page = client.gateways.read(request).await?;
-        if !page.next_page_token.is_empty() && page.next_page_token == all.next_page_token {
-            bail!("the gateway repeats a page of the list");
-        }
+    let request = |page_token| v1::ListRevocationsRequest {
+        workspace: client.workspace.clone(),
+        provider: provider.to_owned(),
+        position,
+        page_size: PAGE,
+        page_token,
+    };
 
-        all.revocations.append(&mut page.revocations);
-        all = v1::ListRevocationsResponse {
-            revocations: all.revocations,
-            ..page
-        };
-        if all.next_page_token.is_empty() {
-            return Ok(all);
-        }
-    }
+    let mut all = v1::ListRevocationsResponse::default();
+    for_each_page(client, request, |page| {
+        all.revocations.extend(page.revocations);
+        all.applied = page.applied;
+        all.server_time_ms = page.server_time_ms;
+        Ok(page.next_page_token)
+    })
+    .await?;
+    Ok(all)
 }
 
 pub async fn show(provider: Option<String>, client: &ClientContext) -> Result<()> {

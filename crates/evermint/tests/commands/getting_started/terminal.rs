@@ -64,7 +64,6 @@ fn keys_routes_and_sandboxes() {
             "evermint provider get claude",
             "evermint provider list",
             "evermint provider rotate claude --wait",
-            "evermint provider login claude",
             "evermint provider login new --type anthropic",
             "evermint provider create new --type openrouter --from-existing",
             "evermint explain claude",
@@ -106,7 +105,6 @@ fn the_replica_and_its_contexts() {
             "evermint whoami",
             "evermint cluster backup --out backup",
             "evermint provider list --workspace team",
-            "EVERMINT_GATEWAY=$(sed s/https/http/ url) evermint provider list",
             "evermint context set team --gateway $(cat url) --admin-token-file .evermint/admin-token",
             "evermint context use team",
             "evermint provider list",
@@ -359,29 +357,21 @@ fn a_run_with_two_providers_of_one_type_names_the_option_that_separates_them() {
 }
 
 #[test]
-fn a_failed_run_names_what_a_provider_lacks() {
+fn a_program_that_cannot_be_started_is_reported_with_its_cause() {
     let user = user();
     user.expect(
-        "evermint provider create empty --type anthropic
-        evermint provider create lab --type gitlab --credential GITLAB_TOKEN=@key",
+        "evermint provider create lab --type gitlab --credential GITLAB_TOKEN=@key",
         0,
         "",
     );
 
-    // The agent blocks this host, so the call goes nowhere.
-    let call = r#"sh -c 'curl -sf --noproxy "" -x $HTTPS_PROXY https://localhost'"#;
     assert_session(
-        "incomplete_providers",
+        "unstarted_programs",
         &user,
         &[
-            "evermint agent run --provider empty -- true",
-            "evermint agent run --provider empty -- false",
             r"printf '#!/bin/sh\r\n' > dos; evermint agent run --provider lab -- ./dos",
             "chmod +x dos; evermint agent run --provider lab -- ./dos",
             "evermint agent run --provider lab -- ./missing",
-            "evermint agent run --provider lab -- 'sh -c true'",
-            &format!("evermint agent run --provider lab -- {call}"),
-            &format!("GITLAB_HOST=https://localhost evermint agent run --provider lab -- {call}"),
         ],
     );
 }

@@ -235,9 +235,9 @@ async fn a_first_route_in_a_file_gets_no_warning_about_its_key() {
     let applied = team.apply(&route_to_gateway("inference.local")).succeeds();
     assert!(!applied.err.contains("warning"), "{applied:#?}");
 
-    let deleted = team.ok("inference delete inference.local");
+    team.ok("inference delete inference.local");
     let hint = "OPENAI_API_KEY is sent nowhere";
-    assert!(deleted.err.contains(hint), "{deleted:#?}");
+
     assert!(team.ok("provider get llm").out.contains(hint));
     team.0.stop().await;
 }
