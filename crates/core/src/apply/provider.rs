@@ -276,11 +276,7 @@ impl Tx<'_> {
 
         // A suspended sandbox has expired and only waits for its deletion, so it does not count as
         // a user. The provider is detached from it below.
-        let attached = self
-            .state
-            .sandboxes
-            .values()
-            .filter(|s| s.providers.contains(&id));
+        let attached = self.state.sandboxes_with(id);
         let (suspended, running): (Vec<_>, Vec<_>) =
             attached.cloned().partition(|s| s.is_suspended);
         let sandboxes = running.iter().map(|s| format!("sandbox {}", s.name));
@@ -423,8 +419,7 @@ impl Tx<'_> {
         provider: &Provider,
         key: &CredentialKey,
     ) -> Result<(), Refusal> {
-        let sandboxes = self.state.sandboxes.values();
-        for sandbox in sandboxes.filter(|s| s.providers.contains(&provider.id)) {
+        for sandbox in self.state.sandboxes_with(provider.id) {
             let attachment = sandbox.attachment(provider.id);
             let name = attachment.variable(key);
             let siblings = self.state.names_of(provider).filter(|other| *other != key);

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use imbl::{OrdMap, OrdSet};
 
 use crate::derived;
-use crate::id::{ClientId, CredentialId, SandboxId, Workspace};
+use crate::id::{ClientId, CredentialId, ProviderId, SandboxId, Workspace};
 use crate::identity_index::IdentityIndex;
 use crate::indexes::{recount, replace};
 use crate::provider::Sandbox;
@@ -57,6 +57,7 @@ pub(crate) struct SandboxIndex {
     by_age: OrdSet<Age>,
     by_workspace: OrdSet<(Workspace, Age)>,
     by_backend: OrdSet<(IdBytes, Age)>,
+    by_provider: OrdSet<(IdBytes, IdBytes)>,
     running_by_expiry: OrdSet<(UnixMs, IdBytes)>,
     suspended_by_expiry: OrdSet<(UnixMs, IdBytes)>,
     suspended: OrdSet<IdBytes>,
@@ -74,6 +75,7 @@ struct Entries {
     by_age: Option<Age>,
     by_workspace: Option<(Workspace, Age)>,
     by_backend: Option<(IdBytes, Age)>,
+    by_provider: Vec<(IdBytes, IdBytes)>,
     running_by_expiry: Option<(UnixMs, IdBytes)>,
     suspended_by_expiry: Option<(UnixMs, IdBytes)>,
     suspended: Option<IdBytes>,
@@ -97,6 +99,7 @@ impl Entries {
             by_age: Some(age),
             by_workspace: Some((sandbox.workspace.clone(), age)),
             by_backend: sandbox.backend.map(|client| (client.0.to_be_bytes(), age)),
+            by_provider: Vec::from_iter(sandbox.providers.iter().map(|p| (p.0.to_be_bytes(), id))),
             permanent: (sandbox.expires_at.is_none() && sandbox.user.is_none()).then_some(id),
             in_workspace: vec![(sandbox.workspace.clone(), activity)],
             of_backend: Vec::from_iter(sandbox.backend),
@@ -126,6 +129,12 @@ impl SandboxIndex {
         replace(&mut self.by_age, old.by_age, new.by_age);
         replace(&mut self.by_workspace, old.by_workspace, new.by_workspace);
         replace(&mut self.by_backend, old.by_backend, new.by_backend);
+        if old.by_provider != new.by_provider {
+            for entry in &old.by_provider {
+                self.by_provider.remove(entry);
+            }
+            self.by_provider.extend(new.by_provider);
+        }
         replace(
             &mut self.running_by_expiry,
             old.running_by_expiry,
@@ -174,6 +183,14 @@ impl State {
         };
         ages.skip_while(move |age| Some(**age) == after)
             .filter_map(|(_, id)| self.indexed_sandbox(id))
+    }
+
+    /// The sandboxes to which `provider` is attached, ordered by id.
+    pub fn sandboxes_with(&self, provider: ProviderId) -> impl Iterator<Item = &Arc<Sandbox>> {
+        let provider = provider.0.to_be_bytes();
+        let range = (provider, [0; 16])..=(provider, [u8::MAX; 16]);
+        let attached = self.sandbox_index.by_provider.range(range);
+        attached.filter_map(|(_, id)| self.indexed_sandbox(id))
     }
 
     /// The sandboxes that neither expire nor belong to a user, ordered by id.

@@ -6,6 +6,7 @@ pub(crate) mod cache;
 pub(crate) mod encode;
 pub(crate) mod feed;
 pub(crate) mod index;
+mod not_served;
 mod part_key;
 pub(crate) mod read_index;
 mod service;

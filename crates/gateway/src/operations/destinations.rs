@@ -75,7 +75,7 @@ impl Moves {
 
     /// Removes a stored route from its provider, because the route is deleted or goes to the
     /// provider `next`. Does nothing if it stays with the same provider.
-    pub(super) fn remove_from_old_provider(
+    pub(crate) fn remove_from_old_provider(
         &mut self,
         state: &State,
         catalog: &Catalog,
@@ -265,7 +265,7 @@ impl Call {
 
 impl Operations {
     /// Commits `command` together with its `moves`. Returns whether the command changed anything.
-    pub(super) async fn commit_with(
+    pub(crate) async fn commit_with(
         &self,
         permit: &Permit,
         moves: &Moves,

@@ -1,12 +1,10 @@
-//! Everything that callers can do, independent of the protocol that they use.
+//! What the methods of the APIs share: writing to the log, planning changes, reading tokens, and
+//! background work.
 //!
-//! An operation takes the [`Call`](crate::auth::caller::Call) and core types. It checks the
-//! caller's role, builds and proposes the command, and returns the result. No other module builds
-//! commands.
-//!
-//! The check of the role yields a `Permit`, which a write on behalf of a caller needs. For a dry
+//! The check of the caller's role yields a `Permit`, which a write on behalf of a caller needs. For a dry
 //! run, the same operations run on a *copy* of the state; see `resources/staging.rs`.
 
+pub(crate) mod access;
 pub(crate) mod clients;
 pub(crate) mod cluster;
 pub(crate) mod commit;
@@ -16,10 +14,10 @@ pub(crate) mod idempotency;
 pub(crate) mod login;
 pub(crate) mod objects;
 pub(crate) mod page;
-pub(crate) mod people;
+
 pub(crate) mod plan;
 pub(crate) mod profiles;
-mod providers;
+
 pub(crate) mod reads;
 pub(crate) mod refresh;
 pub(crate) mod resources;
@@ -27,7 +25,6 @@ pub(crate) mod route_plan;
 pub(crate) mod routes;
 pub(crate) mod sandboxes;
 pub(crate) mod secrets;
-pub(crate) mod webhooks;
 
 use std::collections::HashSet;
 use std::sync::{Arc, Mutex};
@@ -60,7 +57,7 @@ use crate::replica_state::ReplicaState;
 const DRY_RUNS_MAX: usize = 4;
 
 /// Delay before a write is tried again that a running mint has blocked.
-const RETRY_EVERY: Duration = Duration::from_millis(200);
+pub(crate) const RETRY_EVERY: Duration = Duration::from_millis(200);
 
 /// The operations of one replica.
 pub(crate) struct Operations {
@@ -71,9 +68,9 @@ pub(crate) struct Operations {
     /// The credentials for which this replica is proposing a mint on demand or the report of a
     /// refused key, so that concurrent readers share one proposal.
     demands: Mutex<HashSet<CredentialId>>,
-    calls: CallRecords,
+    pub(crate) calls: CallRecords,
     quotas: Bounds,
-    dry_runs: Arc<Semaphore>,
+    pub(crate) dry_runs: Arc<Semaphore>,
     /// Set if these operations change a copy of the state instead of the cluster, as in a dry run
     /// of `evermint apply`.
     copy: Option<Arc<resources::StateCopy>>,
@@ -175,13 +172,17 @@ impl Operations {
         self.shutdown.cancel();
     }
 
-    fn state(&self) -> Arc<State> {
+    pub(crate) fn state(&self) -> Arc<State> {
         self.replica.latest()
     }
 
     /// Proposes a command, and waits until this replica has applied it: callers read their own
     /// writes. Returns whether the command changed anything.
-    async fn propose(&self, permit: &Permit, command: Command) -> Result<Written<bool>, Error> {
+    pub(crate) async fn propose(
+        &self,
+        permit: &Permit,
+        command: Command,
+    ) -> Result<Written<bool>, Error> {
         let Answer { position, outcome } = self.try_propose(permit, command).await?;
         let result = outcome? != Done::Changed(false);
         if self.replica.reach(position).await.is_err() {
@@ -191,6 +192,23 @@ impl Operations {
             position,
             result,
             state: self.state(),
+        })
+    }
+
+    /// Like [`propose`](Self::propose), with no change if there is no command.
+    pub(crate) async fn propose_if_any(
+        &self,
+        permit: &Permit,
+        command: Option<Command>,
+    ) -> Result<Written<bool>, Error> {
+        if let Some(command) = command {
+            return self.propose(permit, command).await;
+        }
+        let state = self.state();
+        Ok(Written {
+            result: false,
+            position: state.meta.position,
+            state,
         })
     }
 
@@ -217,7 +235,11 @@ impl Operations {
     }
 
     /// Proposes a command, and leaves a refusal by the state machine to the caller.
-    async fn try_propose(&self, permit: &Permit, command: Command) -> Result<Answer, Error> {
+    pub(crate) async fn try_propose(
+        &self,
+        permit: &Permit,
+        command: Command,
+    ) -> Result<Answer, Error> {
         self.replica.admit_writer().await?;
         quotas::check(&self.quotas, &self.state(), &command)?;
         if Self::may_move_user_keys(&command) {
@@ -228,7 +250,7 @@ impl Operations {
     }
 
     /// The keyring, with all data keys of the newest state.
-    fn keyring(&self) -> &Keyring {
+    pub(crate) fn keyring(&self) -> &Keyring {
         self.bundles.load_keys(&self.state());
         &self.ports.keyring
     }
@@ -237,11 +259,11 @@ impl Operations {
         Sealer(self.keyring())
     }
 
-    fn open(&self, context: &Context<'_>, sealed: &Sealed) -> Result<Secret, Error> {
+    pub(crate) fn open(&self, context: &Context<'_>, sealed: &Sealed) -> Result<Secret, Error> {
         self.sealer().open(context, sealed)
     }
 
-    fn seal(&self, context: &Context<'_>, secret: &Secret) -> Result<Sealed, Error> {
+    pub(crate) fn seal(&self, context: &Context<'_>, secret: &Secret) -> Result<Sealed, Error> {
         self.sealer().seal(context, secret)
     }
 }

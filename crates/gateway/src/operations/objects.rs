@@ -73,7 +73,7 @@ impl Operations {
     }
 
     /// Like [`get`](Self::get), for a caller that is already authorized.
-    pub(super) async fn read_named<T: Object>(
+    pub(crate) async fn read_named<T: Object>(
         &self,
         workspace: &Workspace,
         name: &Name,
@@ -90,28 +90,15 @@ impl Operations {
         Ok((state, object))
     }
 
-    /// Lists the objects of one workspace, or with `None` of all.
+    /// Lists the `wanted` objects of one workspace, or with `None` of all.
     pub(crate) fn list<T: Object>(
-        &self,
-        call: &Call,
-        workspace: Option<&Workspace>,
-        page: PageRequest,
-    ) -> Result<List<T>, Error> {
-        self.list_where(call, workspace, page, |_| true)
-    }
-
-    /// Like [`list`](Self::list), with only the objects that are `wanted`.
-    pub(crate) fn list_where<T: Object>(
         &self,
         call: &Call,
         workspace: Option<&Workspace>,
         page: PageRequest,
         wanted: impl Fn(&T) -> bool,
     ) -> Result<List<T>, Error> {
-        let target = workspace.map_or(RoleTarget::Everywhere, RoleTarget::from);
-        call.require(Role::Reader, target)?;
-
-        let state = self.state();
+        let state = self.state_to_list(call, workspace)?;
         let objects = T::all(&state)
             .filter(|object| workspace.is_none_or(|w| w == object.workspace()) && wanted(object))
             .map(|object| (object.age(), Arc::clone(object)));
@@ -121,7 +108,7 @@ impl Operations {
 
     /// Proposes the command that deletes an object, unless `command` refuses. Returns whether the
     /// object existed.
-    pub(super) async fn delete<T: Object>(
+    pub(crate) async fn delete<T: Object>(
         &self,
         permit: &Permit,
         workspace: &Workspace,
@@ -129,19 +116,12 @@ impl Operations {
         command: impl Fn(&T) -> Result<Command, Error>,
     ) -> Result<Written<bool>, Error> {
         let look_up = |state: &State| Some(command(T::named(state, workspace, name)?));
-        if let Some(command) = self.replica.find(look_up).await? {
-            return self.propose(permit, command?).await;
-        }
-        let state = self.state();
-        Ok(Written {
-            result: false,
-            position: state.meta.position,
-            state,
-        })
+        let command = self.replica.find(look_up).await?.transpose()?;
+        self.propose_if_any(permit, command).await
     }
 
     /// Looks up a provider or a connector, which sandboxes and routes use alike.
-    pub(super) async fn find_source(
+    pub(crate) async fn find_source(
         &self,
         workspace: &Workspace,
         name: &Name,
@@ -152,7 +132,7 @@ impl Operations {
     }
 
     /// Looks up the object that a write changes.
-    pub(super) async fn find<T: Object>(
+    pub(crate) async fn find<T: Object>(
         &self,
         workspace: &Workspace,
         name: &Name,
@@ -161,10 +141,23 @@ impl Operations {
         let found = self.replica.find(look_up).await?;
         found.ok_or_else(|| missing(&self.state(), T::KIND, workspace, name))
     }
+
+    /// The newest state, for a caller who may list a workspace, or with `None` all.
+    pub(crate) fn state_to_list(
+        &self,
+        call: &Call,
+        workspace: Option<&Workspace>,
+    ) -> Result<Arc<State>, Error> {
+        call.require(
+            Role::Reader,
+            workspace.map_or(RoleTarget::Everywhere, RoleTarget::from),
+        )?;
+        Ok(self.state())
+    }
 }
 
 /// The error for a name that no object of this kind has.
-pub(super) fn missing(state: &State, kind: Kind, workspace: &Workspace, name: &Name) -> Error {
+pub(crate) fn missing(state: &State, kind: Kind, workspace: &Workspace, name: &Name) -> Error {
     other_kind(state, kind, workspace, name).unwrap_or_else(|| error::not_found(kind, name))
 }
 

@@ -53,7 +53,7 @@ impl<P> PageRequest<P> {
 }
 
 /// Sorts `objects` by age, and returns the page with the start of the next one.
-pub(super) fn by_age<T>(
+pub(crate) fn by_age<T>(
     objects: impl Iterator<Item = (Age, T)>,
     page: PageRequest,
 ) -> (Vec<T>, Option<Age>) {
@@ -65,7 +65,7 @@ pub(super) fn by_age<T>(
 }
 
 /// Like [`by_age`], for the objects that follow the previous page, in the order of their age.
-pub(super) fn of_sorted<T>(
+pub(crate) fn of_sorted<T>(
     rest: impl Iterator<Item = (Age, T)>,
     page: PageRequest,
 ) -> (Vec<T>, Option<Age>) {

@@ -6,8 +6,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use evermint_core::command::{Command, DeleteProfile, ImportProfiles, Kind, UpdateProfile};
-use evermint_core::id::{ProfileId, ProviderType, Workspace};
+use evermint_core::command::{Command, ImportProfiles, UpdateProfile};
+use evermint_core::id::ProfileId;
 use evermint_core::profile::catalog::CatalogEntry;
 use evermint_core::profile::refresh::{Plan, RefreshRequest};
 use evermint_core::profile::{Profile, Scope};
@@ -15,8 +15,7 @@ use evermint_core::provider::Provider;
 use evermint_core::secret::Secret;
 use evermint_profiles::lint::refresh_specs;
 use evermint_profiles::{Finding, Severity, read_and_check};
-use evermint_proto::reason::Reason;
-use evermint_proto::v1;
+use evermint_proto::v1::{self, ProfileText};
 
 use super::destinations::{Moves, ReplacedKeys};
 use super::plan::broken_routes;
@@ -27,13 +26,6 @@ use crate::error::{self, Error};
 
 /// Maximum number of effects that are reported for one profile.
 const EFFECTS_MAX: usize = 16;
-
-/// A YAML text with profiles.
-pub(crate) struct ProfileText {
-    /// Where it comes from, for messages.
-    pub(crate) source: String,
-    pub(crate) yaml: String,
-}
 
 /// The profiles in some texts.
 pub(crate) struct ReviewedProfiles {
@@ -89,38 +81,6 @@ impl<T> Imported<T> {
 }
 
 impl Operations {
-    /// Lists the profiles that a workspace can use, or with `platform` those of the platform. The
-    /// first of several profiles with the same id counts.
-    pub(crate) fn profiles(
-        &self,
-        call: &Call,
-        workspace: &Workspace,
-        platform: bool,
-    ) -> Result<Vec<CatalogEntry>, Error> {
-        call.require(Role::Reader, workspace)?;
-        let workspace = (!platform).then_some(workspace);
-        Ok(self.ports.catalog.list(&self.state(), workspace))
-    }
-
-    /// The profile with this id or alias.
-    pub(crate) async fn profile(
-        &self,
-        call: &Call,
-        workspace: &Workspace,
-        id: &ProfileId,
-    ) -> Result<CatalogEntry, Error> {
-        call.require(Role::Reader, workspace)?;
-        let catalog = &self.ports.catalog;
-        let found = self.replica.find(|state| {
-            let written = ProviderType::from(id.clone());
-            let kind = catalog.canonical(state, workspace, &written);
-            catalog.for_type(state, workspace, &kind)
-        });
-        found
-            .await?
-            .ok_or_else(|| error::not_found(Kind::Profile, id))
-    }
-
     /// The built-in profiles.
     pub(crate) fn catalog(&self) -> &evermint_core::profile::catalog::Catalog {
         &self.ports.catalog
@@ -132,7 +92,7 @@ impl Operations {
     }
 
     /// Imports all profiles of some texts, or none.
-    pub(crate) async fn import_profiles(
+    pub(crate) async fn store_profiles(
         &self,
         call: &Call,
         scope: Scope,
@@ -161,7 +121,7 @@ impl Operations {
     }
 
     /// Replaces one profile.
-    pub(crate) async fn update_profile(
+    pub(crate) async fn replace_profile(
         &self,
         call: &Call,
         scope: Scope,
@@ -190,43 +150,6 @@ impl Operations {
         let written =
             written.map(|_, state| state.profiles.get(&key).cloned().map(CatalogEntry::Custom));
         Ok(Imported::stored(written, texts, reviewed.findings, moves))
-    }
-
-    /// Deletes an imported profile. Returns whether it existed.
-    pub(crate) async fn delete_profile(
-        &self,
-        call: &Call,
-        scope: Scope,
-        id: ProfileId,
-    ) -> Result<Written<bool>, Error> {
-        let permit = call.require(Role::Editor, &scope)?;
-        let command = Command::DeleteProfile(DeleteProfile {
-            scope,
-            id: id.clone(),
-        });
-        let written = self.propose(&permit, command).await?;
-        if !written.result && self.ports.catalog.builtin_named(&id).is_some() {
-            let message = format!("profile {id} is built in and cannot be deleted");
-            return Err(error::new(Reason::BuiltIn, message));
-        }
-        Ok(written)
-    }
-
-    /// Checks texts without importing them.
-    pub(crate) fn lint_profiles(
-        &self,
-        call: &Call,
-        workspace: Workspace,
-        platform: bool,
-        texts: &[ProfileText],
-    ) -> Result<ReviewedProfiles, Error> {
-        call.require(Role::Reader, &workspace)?;
-        let scope = if platform {
-            Scope::Platform
-        } else {
-            Scope::Workspace(workspace)
-        };
-        Ok(self.review(call, &scope, texts, false))
     }
 
     /// Checks the material of each strategy: its names and defaults. An unknown name is only a
@@ -337,7 +260,7 @@ impl Operations {
 
     /// Parses and lints `texts`, and checks each profile against the stored profiles and providers
     /// of `scope`. With `is_import`, a profile that exists already is an error.
-    pub(super) fn review(
+    pub(crate) fn review(
         &self,
         call: &Call,
         scope: &Scope,

@@ -4,31 +4,44 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use evermint_core::client::{ClientAuthMethod, ClientBinding, IdentityRule, OAuthClient, limit};
-use evermint_core::id::{CredentialKey, Name};
+use evermint_core::client::{
+    ClientAuthMethod, ClientBinding, ClientConfig, IdentityRule, OAuthClient, limit,
+};
+use evermint_core::command::{
+    Command, CreateClient, DeleteClient, RotateClientSecret, UpdateClient,
+};
+use evermint_core::id::{ClientId, CredentialKey, Name, Workspace};
+use evermint_core::provider::Provider;
 use evermint_core::state::State;
-use evermint_core::time::{CalendarMs, UnixMs};
-use evermint_proto::v1;
-use evermint_proto::v1::client;
-use evermint_proto::v1::clients_server::Clients;
+use evermint_core::time::{CalendarMs, UnixMs, millis};
+use evermint_core::version::Feature;
 use evermint_proto::v1::create_client_request::Login as NewLogin;
-use tonic::{Request, Response, Status};
+use evermint_proto::v1::{self, client};
+use uuid::Uuid;
 
 use super::encode::identity_login;
 use super::sandboxes::attachment;
-use super::{Services, backends, duration, expiry, named, page, split_request};
+use super::{backends, duration, expiry, named, page, secret_text};
+use crate::auth::caller::Call;
 use crate::auth::identity::identity_rules::check_issuer;
-use crate::auth::identity::jwks::PublicKey;
-use crate::operations::clients::{ClientChanges, ClientWithSecret, NewClient};
+use crate::auth::identity::jwks::{self, PublicKey};
+use crate::auth::roles::{Role, RoleTarget};
+use crate::error::{self, Error};
+use crate::operations::Operations;
+use crate::operations::clients::{SECRET_PREFIX, generate_secret};
 use crate::validate::{RequestValidator, entry};
 
-#[tonic::async_trait]
-impl Clients for Services {
-    async fn create_client(
+/// Maximum number of issuers that one call tests.
+const ISSUERS_MAX: usize = 64;
+
+impl Operations {
+    /// Creates a client. It can read live tokens, so the caller needs the role that reading them
+    /// needs.
+    pub(crate) async fn create_client(
         &self,
-        request: Request<v1::CreateClientRequest>,
-    ) -> Result<Response<v1::CreateClientResponse>, Status> {
-        let (call, request) = split_request(request)?;
+        call: &Call,
+        request: v1::CreateClientRequest,
+    ) -> Result<v1::CreateClientResponse, Error> {
         let mut fields = RequestValidator::default();
         let workspace = fields.workspace(&request.workspace);
         let name = fields.parse("name", &request.name);
@@ -60,186 +73,273 @@ impl Clients for Services {
         let narrowings = narrowings(&mut fields, request.narrowings, &credentials);
         let networks = fields.list("networks", &request.networks, limit::NETWORKS);
         let login = request.login.map(|wanted| login(&mut fields, wanted));
-        let new = fields.finish(|| {
-            Some(NewClient {
-                workspace: workspace?,
-                name: name?,
+
+        let (workspace, name, connector) =
+            fields.finish(|| Some((workspace?, name?, connector?)))?;
+
+        let permit = call.require(Role::Editor, &workspace)?;
+        let rule = login.as_ref().and_then(ClientAuthMethod::identity);
+        self.check_identity_rule(call, &workspace, rule).await?;
+        let rule = rule.cloned().map(|rule| (workspace.clone(), rule));
+
+        let mut credentials = self
+            .bindings(&workspace, &name, credentials, &narrowings)
+            .await?;
+        if let Some(name) = &connector {
+            credentials.push(ClientBinding {
+                provider: self.find_connector(&workspace, name).await?.id,
+                key: None,
+                narrowed: None,
+            });
+        }
+        let backend = match backend {
+            Some(named) => Some(self.resolve_backend(&workspace, named).await?),
+            None => None,
+        };
+        let (login, secret) = match login {
+            Some(login) => (login, None),
+            None => {
+                let (secret, stored) = generate_secret(SECRET_PREFIX)?;
+                (ClientAuthMethod::Secrets(vec![stored]), Some(secret))
+            }
+        };
+
+        let id = ClientId(Uuid::new_v4().as_u128());
+        let (date, lifetime) = (
+            request.expires_at_ms.and_then(expiry),
+            duration(request.lifetime_ms),
+        );
+        let command = Command::CreateClient(CreateClient {
+            id,
+            workspace,
+            name,
+            config: ClientConfig {
                 credentials,
-                narrowings,
-                labels: request.labels,
-                connector: connector?,
-                agent: request.agent,
-                backend,
                 login,
                 networks,
-                min_lifetime: duration(request.min_lifetime_ms),
-                lifetime: duration(request.lifetime_ms),
-                expires_at: request.expires_at_ms.and_then(expiry),
-            })
-        })?;
-        let written = self.operations.create_client(&call, new).await?;
-        let (client, secret) = self.encode_with_secret(&written.state, &written.result);
-        Ok(Response::new(v1::CreateClientResponse {
+                min_lifetime_ms: Some(request.min_lifetime_ms).filter(|ms| *ms > 0),
+                expires_at: date
+                    .map(|date| self.state().time_at(date))
+                    .or(lifetime.map(|lifetime| self.replica.now() + lifetime)),
+                labels: request.labels,
+                agent: request.agent,
+                backend,
+            },
+        });
+        let written = self.propose(&permit, command).await?;
+
+        // Another replica may have stored a conflicting identity rule at the same time.
+        let undo = Command::DeleteClient(DeleteClient { id });
+        self.confirm_identity_rule(call, &permit, rule, undo)
+            .await?;
+
+        Ok(v1::CreateClientResponse {
             warnings: Vec::new(),
-            client,
-            secret,
+            client: self.encode_client(&written.state, id),
+            secret: secret_text(secret.as_ref()),
             position: written.position.0,
-        }))
+        })
     }
 
-    async fn get_client(
+    pub(crate) async fn get_client(
         &self,
-        request: Request<v1::GetClientRequest>,
-    ) -> Result<Response<v1::GetClientResponse>, Status> {
-        let (call, request) = split_request(request)?;
+        call: &Call,
+        request: v1::GetClientRequest,
+    ) -> Result<v1::GetClientResponse, Error> {
         let (workspace, name) = named(&request.workspace, "name", &request.name)?;
-        let found =
-            self.operations
-                .get::<OAuthClient>(&call, &workspace, &name, request.consistent);
+        let found = self.get::<OAuthClient>(call, &workspace, &name, request.consistent);
         let (state, client) = found.await?;
-        Ok(Response::new(v1::GetClientResponse {
-            client: Some(encode(&state, &client, self.operations.replica.now())),
+        Ok(v1::GetClientResponse {
+            client: Some(encode(&state, &client, self.replica.now())),
             position: state.meta.position.0,
-        }))
+        })
     }
 
-    async fn list_clients(
+    pub(crate) async fn list_clients(
         &self,
-        request: Request<v1::ListClientsRequest>,
-    ) -> Result<Response<v1::ListClientsResponse>, Status> {
-        let (call, request) = split_request(request)?;
+        call: &Call,
+        request: v1::ListClientsRequest,
+    ) -> Result<v1::ListClientsResponse, Error> {
         let token = &request.page_token;
         let size = request.page_size;
         let (workspace, page) =
             page::request(&request.workspace, request.all_workspaces, token, size)?;
-        let list = self.operations.list(&call, workspace.as_ref(), page)?;
-        let now = self.operations.replica.now();
+        let list = self.list(call, workspace.as_ref(), page, |_| true)?;
+        let now = self.replica.now();
         let (clients, next_page_token) =
             page::fill_by_age(&list, |client| Some(encode(&list.state, client, now)));
-        Ok(Response::new(v1::ListClientsResponse {
+        Ok(v1::ListClientsResponse {
             clients,
             next_page_token,
-        }))
+        })
     }
 
-    async fn update_client(
+    pub(crate) async fn update_client(
         &self,
-        request: Request<v1::UpdateClientRequest>,
-    ) -> Result<Response<v1::UpdateClientResponse>, Status> {
-        let (call, request) = split_request(request)?;
+        call: &Call,
+        request: v1::UpdateClientRequest,
+    ) -> Result<v1::UpdateClientResponse, Error> {
         let mut fields = RequestValidator::default();
         let workspace = fields.workspace(&request.workspace);
         let name = fields.parse("name", &request.name);
-        let add_credentials = credentials(&mut fields, "add_credentials", &request.add_credentials);
-        let changes = ClientChanges {
-            remove_credentials: credentials(
-                &mut fields,
-                "remove_credentials",
-                &request.remove_credentials,
-            ),
-            narrowings: narrowings(&mut fields, request.narrowings, &add_credentials),
-            add_credentials,
-            labels: fields.label_changes(request.labels, request.delete_labels),
-            remove_networks: fields.list(
-                "remove_networks",
-                &request.remove_networks,
-                limit::NETWORKS,
-            ),
-            add_networks: fields.list("add_networks", &request.add_networks, limit::NETWORKS),
-            min_lifetime_ms: request.min_lifetime_ms,
-            lifetime_ms: request.lifetime_ms,
-            expires_at: request.expires_at_ms.map(CalendarMs),
-        };
+        let added = credentials(&mut fields, "add_credentials", &request.add_credentials);
+        let removed = credentials(
+            &mut fields,
+            "remove_credentials",
+            &request.remove_credentials,
+        );
+        let narrowings = narrowings(&mut fields, request.narrowings, &added);
+        let labels = fields.label_changes(request.labels, request.delete_labels);
+        let remove_networks =
+            fields.list("remove_networks", &request.remove_networks, limit::NETWORKS);
+        let add_networks = fields.list("add_networks", &request.add_networks, limit::NETWORKS);
         let (workspace, name) = fields.finish(|| workspace.zip(name))?;
 
-        let written = self
-            .operations
-            .update_client(&call, &workspace, &name, changes)
-            .await?;
-        let (client, changed) = written.result;
+        let permit = call.require(Role::Editor, &workspace)?;
+        let client = self.find::<OAuthClient>(&workspace, &name).await?;
+        let id = client.id;
 
-        Ok(Response::new(v1::UpdateClientResponse {
-            client: client.map(|c| encode(&written.state, &c, self.operations.replica.now())),
-            changed,
+        let mut remove_credentials = Vec::new();
+        let add_credentials = if client.config.backend.is_some() {
+            if !narrowings.is_empty() || request.min_lifetime_ms.is_some_and(|ms| ms > 0) {
+                let problem = "is a backend, which reads no token and so has no narrowings and no minimum lifetime";
+                return Err(error::invalid_field("name", problem));
+            }
+            for removed in self.backend_bindings(&workspace, removed).await? {
+                remove_credentials.push((removed.provider, None));
+            }
+            self.backend_bindings(&workspace, added).await?
+        } else {
+            for (provider, key) in removed {
+                let provider = self.find::<Provider>(&workspace, &provider).await?;
+                remove_credentials.push((provider.id, key));
+            }
+            self.bindings(&workspace, &name, added, &narrowings).await?
+        };
+
+        // In both forms, zero removes the expiry.
+        let expiry_after = |ms| match ms {
+            0 => UnixMs(0),
+            ms => self.replica.now() + Duration::from_millis(ms),
+        };
+        let expiry_at = |date| match date {
+            CalendarMs(0) => UnixMs(0),
+            date => self.state().time_at(date),
+        };
+
+        let command = Command::UpdateClient(Box::new(UpdateClient {
+            id,
+            remove_credentials,
+            add_credentials,
+            labels,
+            remove_networks,
+            add_networks,
+            min_lifetime_ms: request.min_lifetime_ms,
+            expires_at: request
+                .expires_at_ms
+                .map(CalendarMs)
+                .map(expiry_at)
+                .or(request.lifetime_ms.map(expiry_after)),
+        }));
+        let written = self.propose(&permit, command).await?;
+        Ok(v1::UpdateClientResponse {
+            client: self.encode_client(&written.state, id),
+            changed: written.result,
             position: written.position.0,
-        }))
+        })
     }
 
-    async fn rotate_client_secret(
+    pub(crate) async fn rotate_client_secret(
         &self,
-        request: Request<v1::RotateClientSecretRequest>,
-    ) -> Result<Response<v1::RotateClientSecretResponse>, Status> {
-        let (call, request) = split_request(request)?;
+        call: &Call,
+        request: v1::RotateClientSecretRequest,
+    ) -> Result<v1::RotateClientSecretResponse, Error> {
         let (workspace, name) = named(&request.workspace, "name", &request.name)?;
         let keep_old = request.keep_old_ms.map(Duration::from_millis).ok_or_else(|| {
             let problem = "is missing; give the time for which the old secret stays valid, or 0 if it has leaked";
-            crate::error::invalid_field("keep_old_ms", problem)
+            error::invalid_field("keep_old_ms", problem)
         })?;
-        let written = self
-            .operations
-            .rotate_client_secret(&call, &workspace, &name, keep_old);
-        let written = written.await?;
-        let (client, secret) = self.encode_with_secret(&written.state, &written.result);
 
-        Ok(Response::new(v1::RotateClientSecretResponse {
-            client,
-            secret,
+        let permit = call.require(Role::Editor, &workspace)?;
+        let client = self.find::<OAuthClient>(&workspace, &name).await?;
+        let id = client.id;
+
+        // An earlier level would end the oldest secret, which may be the one in use.
+        if let ClientAuthMethod::Secrets(secrets) = &client.config.login
+            && secrets
+                .iter()
+                .filter(|s| s.is_valid(self.replica.now()))
+                .count()
+                > 1
+            && !keep_old.is_zero()
+        {
+            self.require_feature(Feature::Custody)?;
+        }
+
+        let (secret, stored) = generate_secret(SECRET_PREFIX)?;
+        let command = Command::RotateClientSecret(RotateClientSecret {
+            id,
+            secret: stored,
+            keep_old_ms: millis(keep_old),
+        });
+        let written = self.propose(&permit, command).await?;
+
+        Ok(v1::RotateClientSecretResponse {
+            client: self.encode_client(&written.state, id),
+            secret: secret_text(Some(&secret)),
             position: written.position.0,
-        }))
+        })
     }
 
-    async fn test_identity_issuers(
+    /// Fetches the keys of each issuer of identity rules.
+    pub(crate) async fn test_identity_issuers(
         &self,
-        request: Request<v1::TestIdentityIssuersRequest>,
-    ) -> Result<Response<v1::TestIdentityIssuersResponse>, Status> {
-        let (call, request) = split_request(request)?;
+        call: &Call,
+        request: v1::TestIdentityIssuersRequest,
+    ) -> Result<v1::TestIdentityIssuersResponse, Error> {
         let mut fields = RequestValidator::default();
         let workspace = page::workspaces(&mut fields, &request.workspace, request.all_workspaces);
         let workspace = fields.finish(|| workspace)?;
 
-        let tested = self
-            .operations
-            .test_identity_issuers(&call, workspace.as_ref());
-        let (issuers, untested) = tested.await?;
-        let issuers = issuers.into_iter().map(|tested| v1::IdentityIssuer {
-            issuer: tested.issuer,
-            rules: tested.rules,
-            example: tested.example,
-            problem: tested.problem.unwrap_or_default(),
-        });
-
-        Ok(Response::new(v1::TestIdentityIssuersResponse {
-            issuers: issuers.collect(),
+        let target = workspace
+            .as_ref()
+            .map_or(RoleTarget::Everywhere, RoleTarget::from);
+        call.require(Role::Editor, target)?;
+        let _permit = self.dry_runs.try_acquire().map_err(|_| error::busy())?;
+        let mut issuers = identity_issuers(&self.state(), workspace.as_ref());
+        let untested = issuers.len().saturating_sub(ISSUERS_MAX);
+        issuers.truncate(ISSUERS_MAX);
+        let tests = issuers
+            .iter()
+            .map(|i| jwks::check_keys(&self.ports.web, &i.issuer));
+        let results = futures::future::join_all(tests).await;
+        for (issuer, result) in issuers.iter_mut().zip(results) {
+            issuer.problem = super::encode::text(result.err());
+        }
+        Ok(v1::TestIdentityIssuersResponse {
+            issuers,
             untested: untested.try_into().unwrap_or(u32::MAX),
-        }))
+        })
     }
 
-    async fn delete_client(
+    pub(crate) async fn delete_client(
         &self,
-        request: Request<v1::DeleteClientRequest>,
-    ) -> Result<Response<v1::DeleteClientResponse>, Status> {
-        let (call, request) = split_request(request)?;
+        call: &Call,
+        request: v1::DeleteClientRequest,
+    ) -> Result<v1::DeleteClientResponse, Error> {
         let (workspace, name) = named(&request.workspace, "name", &request.name)?;
-        let written = self.operations.delete_client(&call, &workspace, &name);
-        let written = written.await?;
-        Ok(Response::new(v1::DeleteClientResponse {
+        let permit = call.require(Role::Editor, &workspace)?;
+        let command = |c: &OAuthClient| Ok(Command::DeleteClient(DeleteClient { id: c.id }));
+        let written = self.delete(&permit, &workspace, &name, command).await?;
+        Ok(v1::DeleteClientResponse {
             deleted: written.result,
             position: written.position.0,
-        }))
+        })
     }
-}
 
-impl Services {
-    /// Encodes a client and its new secret, if it has one.
-    fn encode_with_secret(
-        &self,
-        state: &State,
-        new: &ClientWithSecret,
-    ) -> (Option<v1::Client>, String) {
-        let now = self.operations.replica.now();
-        let client = new.client.as_ref().map(|client| encode(state, client, now));
-        let secret = new.secret.as_ref().and_then(|secret| secret.expose_str());
-        (client, secret.unwrap_or_default().to_owned())
+    /// `None` if it was deleted meanwhile.
+    fn encode_client(&self, state: &State, id: ClientId) -> Option<v1::Client> {
+        Some(encode(state, state.clients.get(&id)?, self.replica.now()))
     }
 }
 
@@ -412,4 +512,33 @@ pub(super) fn encode(state: &State, client: &OAuthClient, now: UnixMs) -> v1::Cl
         backend: config.backend.as_ref().map(|b| backends::encode(state, b)),
         connector: super::encode::text(client.connector(state).map(|c| &c.name)),
     }
+}
+
+/// Groups the identity rules of one workspace, or of all, by their issuer.
+fn identity_issuers(state: &State, workspace: Option<&Workspace>) -> Vec<v1::IdentityIssuer> {
+    let clients = state.clients.values().filter_map(|c| {
+        let ClientAuthMethod::Identity(rule) = &c.config.login else {
+            return None;
+        };
+        Some((&rule.issuer, 1, "client", &c.workspace, &c.name))
+    });
+
+    let sandboxes = state.rule_shapes().filter_map(|(shape, count)| {
+        let s = state.sandboxes_with_audience(shape, None).next()?;
+        Some((&shape.issuer, count, "sandbox", &s.workspace, &s.name))
+    });
+
+    let mut issuers = BTreeMap::new();
+    for (issuer, count, kind, owner_workspace, name) in clients.chain(sandboxes) {
+        if workspace.is_none_or(|workspace| workspace == owner_workspace) {
+            let new = || v1::IdentityIssuer {
+                issuer: issuer.clone(),
+                rules: 0,
+                example: format!("{kind} {owner_workspace}/{name}"),
+                problem: String::new(),
+            };
+            issuers.entry(issuer).or_insert_with(new).rules += count;
+        }
+    }
+    issuers.into_values().collect()
 }

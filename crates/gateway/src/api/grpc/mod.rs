@@ -1,5 +1,6 @@
-//! The gRPC API `evermint.v1`, one file for each service. A method decodes its request, calls an
-//! operation and encodes the result.
+//! The gRPC API `evermint.v1`, one file for each service. A method validates its request, checks the
+//! caller's role, does its work and builds the response. What several methods or APIs share is in
+//! [`operations`](crate::operations).
 
 mod audit;
 mod backends;
@@ -18,6 +19,7 @@ mod providers;
 mod refreshes;
 mod resources;
 mod sandboxes;
+mod services;
 pub(crate) mod status;
 pub(crate) mod subscriptions;
 mod webhooks;
@@ -78,4 +80,11 @@ fn named(workspace: &str, field: &str, name: &str) -> Result<(Workspace, Name), 
     let workspace = fields.workspace(workspace);
     let name = fields.parse(field, name);
     fields.finish(|| Some((workspace?, name?)))
+}
+
+/// Decodes a workspace, for a request that has no other field to check.
+fn workspace(text: &str) -> Result<Workspace, Error> {
+    let mut fields = RequestValidator::default();
+    let workspace = fields.workspace(text);
+    fields.finish(|| workspace)
 }

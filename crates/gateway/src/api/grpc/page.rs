@@ -87,8 +87,7 @@ pub(super) fn workspaces(
 
 /// Returns a page of a short list whose entries have unique keys, and the token of the next page.
 ///
-/// Without a size, the page has all entries, because clients of release 0.1.2 do not ask for a
-/// second one.
+/// Without a size, the page has all entries.
 pub(super) fn by_key<T>(
     entries: impl Iterator<Item = (String, T)>,
     token: &str,

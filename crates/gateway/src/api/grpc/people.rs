@@ -1,18 +1,27 @@
-//! The gRPC service `evermint.v1.People`, which manages the operators with personal tokens.
+//! The gRPC service `evermint.v1.People`, which manages the operators with personal tokens. Only
+//! admins may call it.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
+use evermint_core::audit::AuditEvent;
+use evermint_core::command::{AddPerson, Command, CustodyChange, Kind, RemovePerson, UpdatePerson};
 use evermint_core::id::{Name, Position};
-use evermint_core::person::Person;
+use evermint_core::person::{Person, TOKEN_PREFIX};
+use evermint_core::state::State;
+use evermint_core::suggest;
+use evermint_core::version::Feature;
+use evermint_proto::reason::Reason;
 use evermint_proto::v1;
-use evermint_proto::v1::people_server::People;
-use tonic::{Request, Response, Status};
+use tokio::time::Instant;
 
-use super::{Services, duration, page, secret_text, split_request};
-use crate::auth::roles::RoleGrant;
-use crate::error;
-use crate::operations::people::PersonChanges;
-use crate::operations::people::access::{AccessState, Decision, Entry};
+use super::{duration, page, secret_text};
+use crate::auth::caller::{Call, Caller};
+use crate::auth::roles::{Role, RoleGrant, RoleTarget};
+use crate::error::{self, Error};
+use crate::operations::access::{AccessState, Decision, Entry, check_names};
+use crate::operations::clients::generate_secret;
+use crate::operations::{Operations, RETRY_EVERY};
 use crate::validate::RequestValidator;
 
 /// Maximum length of a name, in bytes. The audit trail would cut off a much longer one.
@@ -24,13 +33,15 @@ const TTL_MAX_MS: u64 = 366 * 86_400_000;
 /// Maximum number of leftovers in a response.
 const LEFTOVERS_MAX: usize = 1_000;
 
-#[tonic::async_trait]
-impl People for Services {
-    async fn add_person(
+/// How long a token is valid if the admin does not say.
+const DEFAULT_TTL: Duration = Duration::from_secs(90 * 86_400);
+
+impl Operations {
+    pub(crate) async fn add_person(
         &self,
-        request: Request<v1::AddPersonRequest>,
-    ) -> Result<Response<v1::AddPersonResponse>, Status> {
-        let (call, request) = split_request(request)?;
+        call: &Call,
+        request: v1::AddPersonRequest,
+    ) -> Result<v1::AddPersonResponse, Error> {
         let mut fields = RequestValidator::default();
         let name = name(&mut fields, &request.name);
         let roles = roles(&mut fields, &request.roles);
@@ -41,71 +52,136 @@ impl People for Services {
         let name = fields.finish(|| name)?;
 
         let ttl = duration(request.ttl_ms);
-        let written = self.operations.add_person(&call, &name, roles, ttl).await?;
+
+        let permit = call.require(Role::Admin, RoleTarget::Everywhere)?;
+        if call.caller == Caller::Anyone {
+            return Err(error::new(
+                Reason::FailedPrecondition,
+                "this replica has no authentication, so every caller is an admin and a personal \
+                 token would restrict nothing; set admin_token_file on each replica first",
+            ));
+        }
+
+        self.check_roles_are_known(&roles)?;
+
+        let (token, stored) = generate_secret(TOKEN_PREFIX)?;
+        let command = Command::AddPerson(AddPerson {
+            name: name.clone(),
+            roles,
+            token: stored.digest,
+            expires_at: self.replica.view.wall() + ttl.unwrap_or(DEFAULT_TTL),
+        });
+        let written = match self.propose(&permit, command).await {
+            // The response to an earlier attempt may have been lost, and the token with it.
+            Err(refused) if refused.reason == Reason::AlreadyExists => {
+                return Err(error::new(
+                    Reason::AlreadyExists,
+                    format!(
+                        "person {name} already exists; {} gives them a new token",
+                        suggest!("person update {} --out FILE", &name)
+                    ),
+                ));
+            }
+            written => written?,
+        };
         let person = written.state.people.get(&name);
-        Ok(Response::new(v1::AddPersonResponse {
-            person: person.map(|person| self.encode_person(person)),
-            token: secret_text(Some(&written.result)),
+        Ok(v1::AddPersonResponse {
+            person: person.map(|p| self.encode_person(p)),
+            token: secret_text(Some(&token)),
             position: written.position.0,
-        }))
+        })
     }
 
-    async fn list_people(
+    pub(crate) async fn list_people(
         &self,
-        request: Request<v1::ListPeopleRequest>,
-    ) -> Result<Response<v1::ListPeopleResponse>, Status> {
-        let (call, request) = split_request(request)?;
-        let all = self.operations.people(&call)?.into_iter();
-        let all = all.map(|person| (person.name.to_string(), self.encode_person(&person)));
+        call: &Call,
+        request: v1::ListPeopleRequest,
+    ) -> Result<v1::ListPeopleResponse, Error> {
+        call.require(Role::Admin, RoleTarget::Everywhere)?;
+        let state = self.state();
+        let all = state
+            .people
+            .values()
+            .map(|p| (p.name.to_string(), self.encode_person(p)));
         let (people, next_page_token) = page::by_key(all, &request.page_token, request.page_size)?;
-        Ok(Response::new(v1::ListPeopleResponse {
+        Ok(v1::ListPeopleResponse {
             people,
             next_page_token,
-        }))
+        })
     }
 
-    async fn update_person(
+    pub(crate) async fn update_person(
         &self,
-        request: Request<v1::UpdatePersonRequest>,
-    ) -> Result<Response<v1::UpdatePersonResponse>, Status> {
-        let (call, request) = split_request(request)?;
+        call: &Call,
+        request: v1::UpdatePersonRequest,
+    ) -> Result<v1::UpdatePersonResponse, Error> {
         let mut fields = RequestValidator::default();
         let name = name(&mut fields, &request.name);
         check_ttl(&mut fields, request.ttl_ms);
-        let changes = PersonChanges {
-            roles: Some(roles(&mut fields, &request.roles)).filter(|roles| !roles.is_empty()),
-            ttl: duration(request.ttl_ms),
-            rotate_token: request.rotate_token,
-            resume: request.resume,
-            decision: Decision {
-                suspend: request.suspend,
-                keep: request.keep.into_iter().collect(),
-            },
-        };
-        let name = fields.finish(|| name)?;
 
-        let written = self.operations.update_person(&call, &name, changes).await?;
+        let roles = Some(roles(&mut fields, &request.roles)).filter(|roles| !roles.is_empty());
+        let name = fields.finish(|| name)?;
+        let decision = &Decision {
+            suspend: request.suspend,
+            keep: request.keep.into_iter().collect(),
+        };
+
+        let permit = call.require(Role::Admin, RoleTarget::Everywhere)?;
+
+        self.check_roles_are_known(roles.iter().flatten())?;
+        self.check_decision(decision).await?;
+
+        let settles = roles.is_some() || decision.is_given();
+        let new = request.rotate_token.then(|| generate_secret(TOKEN_PREFIX));
+        let (token, stored) = new.transpose()?.unzip();
+        let mut update = UpdatePerson {
+            name: name.clone(),
+            roles,
+            token: stored.map(|stored| stored.digest),
+            expires_at: duration(request.ttl_ms).map(|ttl| self.replica.view.wall() + ttl),
+            resume: request.resume,
+        };
+
+        // A new token comes last, because an open decision fails the call, which would lose it.
+        let digest = if settles { update.token.take() } else { None };
+        let replacement = digest.map(|digest| UpdatePerson {
+            name: name.clone(),
+            roles: None,
+            token: Some(digest),
+            expires_at: None,
+            resume: false,
+        });
+        let mut written = self.propose(&permit, Command::UpdatePerson(update)).await?;
+        let (leftovers, settled_at) = if settles {
+            self.settle_leftovers(&permit, &name, decision, "has the new roles")
+                .await?
+        } else {
+            (Vec::new(), Position(0))
+        };
+        if let Some(replacement) = replacement {
+            written = self
+                .propose(&permit, Command::UpdatePerson(replacement))
+                .await?;
+        }
+        written.position = written.position.max(settled_at);
         let person = written.state.people.get(&name);
-        let (token, leftovers) = &written.result;
-        Ok(Response::new(v1::UpdatePersonResponse {
-            person: person.map(|person| self.encode_person(person)),
+        Ok(v1::UpdatePersonResponse {
+            person: person.map(|p| self.encode_person(p)),
             token: secret_text(token.as_ref()),
-            leftovers: leftovers
-                .iter()
-                .take(LEFTOVERS_MAX)
-                .map(encode_entry)
-                .collect(),
+            leftovers: encode_leftovers(&leftovers),
             omitted: leftovers.len().saturating_sub(LEFTOVERS_MAX) as u64,
             position: written.position.0,
-            pending_replicas: self.pending_replicas(written.position).await,
-        }))
+            pending_replicas: self.replicas_behind(written.position).await,
+        })
     }
 
-    async fn remove_person(
+    /// Fails with `NOT_FOUND` unless the name was removed before, so that a misspelled name is no
+    /// success.
+    pub(crate) async fn remove_person(
         &self,
-        request: Request<v1::RemovePersonRequest>,
-    ) -> Result<Response<v1::RemovePersonResponse>, Status> {
-        let (call, request) = split_request(request)?;
+        call: &Call,
+        request: v1::RemovePersonRequest,
+    ) -> Result<v1::RemovePersonResponse, Error> {
         let mut fields = RequestValidator::default();
         let name = name(&mut fields, &request.name);
         let name = fields.finish(|| name)?;
@@ -114,59 +190,137 @@ impl People for Services {
             suspend: request.suspend,
             keep: request.keep.into_iter().collect(),
         };
-        let written = self
-            .operations
-            .remove_person(&call, &name, &decision)
+
+        let permit = call.require(Role::Admin, RoleTarget::Everywhere)?;
+        self.check_decision(&decision).await?;
+        let command = Command::RemovePerson(RemovePerson { name: name.clone() });
+        let mut written = self.propose(&permit, command).await?;
+
+        let (leftovers, settled_at) = self
+            .settle_leftovers(&permit, &name, &decision, "is removed")
             .await?;
-        let (removed, leftovers) = &written.result;
-        Ok(Response::new(v1::RemovePersonResponse {
-            removed: *removed,
-            position: written.position.0,
-            pending_replicas: self.pending_replicas(written.position).await,
-            leftovers: leftovers
-                .iter()
-                .take(LEFTOVERS_MAX)
-                .map(encode_entry)
-                .collect(),
+        if !written.result && leftovers.is_empty() {
+            written.position = last_removal(&written.state, &name)
+                .ok_or_else(|| error::not_found(Kind::Person, &name))?;
+        }
+        written.position = written.position.max(settled_at);
+        Ok(v1::RemovePersonResponse {
+            removed: written.result,
+            leftovers: encode_leftovers(&leftovers),
             omitted: leftovers.len().saturating_sub(LEFTOVERS_MAX) as u64,
-        }))
+            position: written.position.0,
+            pending_replicas: self.replicas_behind(written.position).await,
+        })
     }
 
-    async fn list_access(
+    pub(crate) async fn list_access(
         &self,
-        request: Request<v1::ListAccessRequest>,
-    ) -> Result<Response<v1::ListAccessResponse>, Status> {
-        let (call, request) = split_request(request)?;
-        let all = self.operations.access(&call)?.into_iter();
-        let all = all.map(|found| (found.0.object(), encode_entry(&found)));
+        call: &Call,
+        request: v1::ListAccessRequest,
+    ) -> Result<v1::ListAccessResponse, Error> {
+        call.require(Role::Admin, RoleTarget::Everywhere)?;
+        let all = self.entries().into_iter().filter_map(|entry| {
+            let state = entry.state()?;
+            Some((entry.object(), encode_entry(&(entry, state))))
+        });
         let (entries, next_page_token) = page::by_key(all, &request.page_token, request.page_size)?;
-        Ok(Response::new(v1::ListAccessResponse {
+        Ok(v1::ListAccessResponse {
             entries,
             next_page_token,
-        }))
+        })
     }
 
-    async fn resume_access(
+    /// Resumes the named objects, or with `all` those that only a restore has suspended.
+    pub(crate) async fn resume_access(
         &self,
-        request: Request<v1::ResumeAccessRequest>,
-    ) -> Result<Response<v1::ResumeAccessResponse>, Status> {
-        let (call, request) = split_request(request)?;
+        call: &Call,
+        request: v1::ResumeAccessRequest,
+    ) -> Result<v1::ResumeAccessResponse, Error> {
         if request.all != request.objects.is_empty() {
             return Err(error::invalid_field(
                 "objects",
                 "is needed, unless `all` is set; give only one of them",
-            )
-            .into());
+            ));
         }
 
-        let named = request.objects.into_iter().collect();
-        let (resumed, still_suspended) = self.operations.resume_access(&call, &named).await?;
-        Ok(Response::new(v1::ResumeAccessResponse {
-            resumed: resumed as u64,
-            still_suspended: still_suspended as u64,
-            position: self.operations.replica.latest().meta.position.0,
-        }))
+        let named = BTreeSet::from_iter(request.objects);
+        let permit = call.require(Role::Admin, RoleTarget::Everywhere)?;
+        self.require_feature(Feature::Custody)?;
+        self.replica.catch_up().await?;
+        let entries = self.entries();
+        check_names("objects", &named, &entries)?;
+
+        let suspended = entries.iter().filter(|entry| entry.suspension.is_some());
+        let (resumed, others): (Vec<_>, Vec<_>) = suspended.partition(|entry| {
+            named.contains(&entry.object())
+                || (named.is_empty() && entry.state() == Some(AccessState::Restored))
+        });
+        self.change_custody(&permit, &resumed, CustodyChange::Resume)
+            .await?;
+        Ok(v1::ResumeAccessResponse {
+            resumed: resumed.len() as u64,
+            still_suspended: others.len() as u64,
+            position: self.state().meta.position.0,
+        })
     }
+
+    fn encode_person(&self, person: &Person) -> v1::Person {
+        let state = if person.suspension().is_some() {
+            "suspended"
+        } else if person.expires_at <= self.replica.view.wall() {
+            "expired"
+        } else {
+            "active"
+        };
+
+        v1::Person {
+            name: person.name.to_string(),
+            roles: person.roles.iter().cloned().collect(),
+            expires_at_ms: person.expires_at.0,
+            state: state.to_owned(),
+            added_by: person.added_by.clone(),
+            token_issued_by: person.token_issued_by.clone(),
+        }
+    }
+
+    /// A replica of an earlier release would ignore the role `runner`.
+    fn check_roles_are_known<'a>(
+        &self,
+        roles: impl IntoIterator<Item = &'a String>,
+    ) -> Result<(), Error> {
+        if roles.into_iter().any(|role| role.starts_with("runner@")) {
+            self.require_feature(Feature::Custody)?;
+        }
+        Ok(())
+    }
+
+    /// Waits until the other replicas report that they have applied `position`, and returns those
+    /// that do not.
+    async fn replicas_behind(&self, position: Position) -> Vec<u64> {
+        // A replica gets the usual time to catch up, and its report gets as much to arrive here.
+        let deadline = Instant::now() + 2 * self.replica.limits.catch_up;
+        loop {
+            let peers = self.ports.control.status().peers;
+            let mut behind = Vec::from_iter(self.state().replicas.keys().copied());
+            behind.retain(|id| {
+                let applied = peers.get(id).and_then(|peer| peer.applied);
+                *id != self.replica.id() && applied < Some(position)
+            });
+
+            if behind.is_empty() || Instant::now() >= deadline {
+                return behind.into_iter().map(|replica| replica.0).collect();
+            }
+            tokio::time::sleep(RETRY_EVERY).await;
+        }
+    }
+}
+
+fn encode_leftovers(leftovers: &[(Entry, AccessState)]) -> Vec<v1::AccessEntry> {
+    leftovers
+        .iter()
+        .take(LEFTOVERS_MAX)
+        .map(encode_entry)
+        .collect()
 }
 
 fn encode_entry((entry, state): &(Entry, AccessState)) -> v1::AccessEntry {
@@ -182,32 +336,6 @@ fn encode_entry((entry, state): &(Entry, AccessState)) -> v1::AccessEntry {
             .map(ToString::to_string)
             .collect(),
         ends_at_ms: entry.ends_at.map(|end| end.0),
-    }
-}
-
-impl Services {
-    async fn pending_replicas(&self, position: Position) -> Vec<u64> {
-        let behind = self.operations.replicas_behind(position).await;
-        behind.into_iter().map(|replica| replica.0).collect()
-    }
-
-    fn encode_person(&self, person: &Person) -> v1::Person {
-        let state = if person.suspension().is_some() {
-            "suspended"
-        } else if person.expires_at <= self.operations.replica.view.wall() {
-            "expired"
-        } else {
-            "active"
-        };
-
-        v1::Person {
-            name: person.name.to_string(),
-            roles: person.roles.iter().cloned().collect(),
-            expires_at_ms: person.expires_at.0,
-            state: state.to_owned(),
-            added_by: person.added_by.clone(),
-            token_issued_by: person.token_issued_by.clone(),
-        }
     }
 }
 
@@ -229,4 +357,13 @@ fn check_ttl(fields: &mut RequestValidator, ttl_ms: u64) {
     if ttl_ms > TTL_MAX_MS {
         fields.problem("ttl_ms", "must be at most 366 days");
     }
+}
+
+/// The position of the newest removal of `name` that the audit trail has.
+fn last_removal(state: &State, name: &Name) -> Option<Position> {
+    let record = state.audit.values().rev().find(|record| {
+        matches!(&record.event, AuditEvent::Change { command, object }
+            if command == "remove-person" && object == name.as_str())
+    });
+    Some(record?.position)
 }

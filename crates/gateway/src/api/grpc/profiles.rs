@@ -3,34 +3,36 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use evermint_core::id::{ProfileId, Workspace};
+use evermint_core::command::{Command, DeleteProfile, Kind};
+use evermint_core::id::{ProfileId, ProviderType};
 use evermint_core::profile::catalog::CatalogEntry;
 use evermint_core::profile::{Scope, limit};
 use evermint_profiles::{Severity, write};
+use evermint_proto::reason::Reason;
 use evermint_proto::v1;
-use evermint_proto::v1::profiles_server::Profiles;
-use tonic::{Request, Response, Status};
 
-use super::{Services, split_request};
-use crate::error::Error;
+use super::workspace;
+use crate::auth::caller::Call;
+use crate::auth::roles::Role;
+use crate::error::{self, Error};
+use crate::operations::Operations;
 use crate::operations::destinations::ReplacedKeys;
-use crate::operations::profiles::{Imported, ProfileFinding, ProfileText};
+use crate::operations::profiles::{Imported, ProfileFinding};
 use crate::validate::RequestValidator;
 
 /// Maximum total length of the profiles in one request, in bytes. An import is a single log entry.
 const TEXT_MAX: usize = 1 << 20;
 
-#[tonic::async_trait]
-impl Profiles for Services {
-    async fn list_profiles(
+impl Operations {
+    pub(crate) async fn list_profiles(
         &self,
-        request: Request<v1::ListProfilesRequest>,
-    ) -> Result<Response<v1::ListProfilesResponse>, Status> {
-        let (call, request) = split_request(request)?;
+        call: &Call,
+        request: v1::ListProfilesRequest,
+    ) -> Result<v1::ListProfilesResponse, Error> {
         let workspace = workspace(&request.workspace)?;
-        let profiles = self
-            .operations
-            .profiles(&call, &workspace, request.platform)?;
+        call.require(Role::Reader, &workspace)?;
+        let own = (!request.platform).then_some(&workspace);
+        let profiles = self.catalog().list(&self.state(), own);
 
         // Of several profiles with the same id, the first one shadows the others.
         let mut seen = BTreeMap::new();
@@ -46,32 +48,43 @@ impl Profiles for Services {
         });
         let (profiles, next_page_token) =
             super::page::by_key(all, &request.page_token, request.page_size)?;
-        Ok(Response::new(v1::ListProfilesResponse {
+        Ok(v1::ListProfilesResponse {
             profiles,
             next_page_token,
-        }))
+        })
     }
 
-    async fn get_profile(
+    /// The profile with this id or alias.
+    pub(crate) async fn get_profile(
         &self,
-        request: Request<v1::GetProfileRequest>,
-    ) -> Result<Response<v1::GetProfileResponse>, Status> {
-        let (call, request) = split_request(request)?;
+        call: &Call,
+        request: v1::GetProfileRequest,
+    ) -> Result<v1::GetProfileResponse, Error> {
         let mut fields = RequestValidator::default();
         let workspace = fields.workspace(&request.workspace);
         let id = fields.parse::<ProfileId>("id", &request.id);
         let (workspace, id) = fields.finish(|| Some((workspace?, id?)))?;
-        let found = self.operations.profile(&call, &workspace, &id).await?;
-        Ok(Response::new(v1::GetProfileResponse {
+
+        call.require(Role::Reader, &workspace)?;
+        let catalog = &self.ports.catalog;
+        let found = self.replica.find(|state| {
+            let written = ProviderType::from(id.clone());
+            let kind = catalog.canonical(state, &workspace, &written);
+            catalog.for_type(state, &workspace, &kind)
+        });
+        let found = found
+            .await?
+            .ok_or_else(|| error::not_found(Kind::Profile, &id))?;
+        Ok(v1::GetProfileResponse {
             profile: Some(encode(&found)),
-        }))
+        })
     }
 
-    async fn import_profiles(
+    pub(crate) async fn import_profiles(
         &self,
-        request: Request<v1::ImportProfilesRequest>,
-    ) -> Result<Response<v1::ImportProfilesResponse>, Status> {
-        let (call, request) = split_request(request)?;
+        call: &Call,
+        request: v1::ImportProfilesRequest,
+    ) -> Result<v1::ImportProfilesResponse, Error> {
         let scope = scope(&request.workspace, request.platform)?;
         let texts = texts(request.texts)?;
         let Imported {
@@ -79,25 +92,24 @@ impl Profiles for Services {
             findings,
             destinations,
         } = self
-            .operations
-            .import_profiles(&call, scope, &texts, &ReplacedKeys::default())
+            .store_profiles(call, scope, &texts, &ReplacedKeys::default())
             .await?;
         let profiles = written.iter().flat_map(|written| &written.result);
 
-        Ok(Response::new(v1::ImportProfilesResponse {
+        Ok(v1::ImportProfilesResponse {
             imported: written.is_some(),
             findings: findings.into_iter().map(encode_finding).collect(),
             profiles: profiles.map(encode).collect(),
             position: written.map_or(0, |written| written.position.0),
             destinations,
-        }))
+        })
     }
 
-    async fn update_profile(
+    pub(crate) async fn update_profile(
         &self,
-        request: Request<v1::UpdateProfileRequest>,
-    ) -> Result<Response<v1::UpdateProfileResponse>, Status> {
-        let (call, request) = split_request(request)?;
+        call: &Call,
+        request: v1::UpdateProfileRequest,
+    ) -> Result<v1::UpdateProfileResponse, Error> {
         let scope = scope(&request.workspace, request.platform)?;
         let texts = texts(request.text.into_iter().collect())?;
         let version = request.expected_version;
@@ -106,56 +118,61 @@ impl Profiles for Services {
             findings,
             destinations,
         } = self
-            .operations
-            .update_profile(&call, scope, &texts, version, &ReplacedKeys::default())
+            .replace_profile(call, scope, &texts, version, &ReplacedKeys::default())
             .await?;
 
-        Ok(Response::new(v1::UpdateProfileResponse {
+        Ok(v1::UpdateProfileResponse {
             updated: written.is_some(),
             findings: findings.into_iter().map(encode_finding).collect(),
             profile: written.as_ref().and_then(|w| w.result.as_ref()).map(encode),
             position: written.map_or(0, |written| written.position.0),
             destinations,
-        }))
+        })
     }
 
-    async fn delete_profile(
+    pub(crate) async fn delete_profile(
         &self,
-        request: Request<v1::DeleteProfileRequest>,
-    ) -> Result<Response<v1::DeleteProfileResponse>, Status> {
-        let (call, request) = split_request(request)?;
+        call: &Call,
+        request: v1::DeleteProfileRequest,
+    ) -> Result<v1::DeleteProfileResponse, Error> {
         let scope = scope(&request.workspace, request.platform)?;
         let mut fields = RequestValidator::default();
         let id = fields.parse::<ProfileId>("id", &request.id);
         let id = fields.finish(|| id)?;
-        let written = self.operations.delete_profile(&call, scope, id).await?;
-        Ok(Response::new(v1::DeleteProfileResponse {
+
+        let permit = call.require(Role::Editor, &scope)?;
+        let command = Command::DeleteProfile(DeleteProfile {
+            scope,
+            id: id.clone(),
+        });
+        let written = self.propose(&permit, command).await?;
+        if !written.result && self.ports.catalog.builtin_named(&id).is_some() {
+            let message = format!("profile {id} is built in and cannot be deleted");
+            return Err(error::new(Reason::BuiltIn, message));
+        }
+        Ok(v1::DeleteProfileResponse {
             deleted: written.result,
             position: written.position.0,
-        }))
+        })
     }
 
-    async fn lint_profiles(
+    /// Checks texts without importing them.
+    pub(crate) async fn lint_profiles(
         &self,
-        request: Request<v1::LintProfilesRequest>,
-    ) -> Result<Response<v1::LintProfilesResponse>, Status> {
-        let (call, request) = split_request(request)?;
+        call: &Call,
+        request: v1::LintProfilesRequest,
+    ) -> Result<v1::LintProfilesResponse, Error> {
         let workspace = workspace(&request.workspace)?;
         let texts = texts(request.texts)?;
-        let reviewed = self
-            .operations
-            .lint_profiles(&call, workspace, request.platform, &texts)?;
-        Ok(Response::new(v1::LintProfilesResponse {
+
+        call.require(Role::Reader, &workspace)?;
+        let scope = scope(&request.workspace, request.platform)?;
+        let reviewed = self.review(call, &scope, &texts, false);
+        Ok(v1::LintProfilesResponse {
             valid: reviewed.profiles.is_some(),
             findings: reviewed.findings.into_iter().map(encode_finding).collect(),
-        }))
+        })
     }
-}
-
-fn workspace(text: &str) -> Result<Workspace, Error> {
-    let mut fields = RequestValidator::default();
-    let workspace = fields.workspace(text);
-    fields.finish(|| workspace)
 }
 
 fn scope(name: &str, platform: bool) -> Result<Scope, Error> {
@@ -167,7 +184,7 @@ fn scope(name: &str, platform: bool) -> Result<Scope, Error> {
     })
 }
 
-fn texts(texts: Vec<v1::ProfileText>) -> Result<Vec<ProfileText>, Error> {
+fn texts(texts: Vec<v1::ProfileText>) -> Result<Vec<v1::ProfileText>, Error> {
     let mut fields = RequestValidator::default();
     let bytes: usize = texts.iter().map(|text| text.yaml.len()).sum();
     if bytes > TEXT_MAX {
@@ -181,11 +198,7 @@ fn texts(texts: Vec<v1::ProfileText>) -> Result<Vec<ProfileText>, Error> {
         }
     }
 
-    let texts = texts.into_iter().map(|text| ProfileText {
-        source: text.source,
-        yaml: text.yaml,
-    });
-    fields.finish(|| Some(texts.collect()))
+    fields.finish(|| Some(texts))
 }
 
 fn encode_finding(found: ProfileFinding) -> v1::ProfileFinding {

@@ -1,84 +1,77 @@
 //! The service `evermint.v1.Providers`.
 //!
-//! These handlers only decode requests and encode responses. A request to create or update a
+//! A request to create or update a
 //! provider becomes a [`ProviderChange`], which the operations layer plans, authorizes and commits.
 
 use std::collections::BTreeMap;
 
-use evermint_core::id::CredentialKey;
+use evermint_core::command::{Command, DeleteProvider, RevokeProvider};
+use evermint_core::id::{CredentialKey, Name, Workspace};
 use evermint_core::labels::has_all;
 use evermint_core::provider::{Provider, limit};
 use evermint_core::secret::Secret;
+use evermint_core::state::State;
+use evermint_core::suggest;
 use evermint_core::time::CalendarMs;
 use evermint_proto::reason::Reason;
 use evermint_proto::v1;
-use evermint_proto::v1::providers_server::Providers;
-use tonic::{Request, Response, Status};
 
 use super::refreshes::refresh_request;
-use super::{Services, encode, expiry, named, page, split_request};
-use crate::error;
-use crate::operations::Written;
+use super::{encode, expiry, named, page};
+use crate::auth::caller::Call;
+use crate::auth::roles::Role;
+use crate::error::{self, Error};
 use crate::operations::commit::{PENDING, Probe, Verification, Wait};
 use crate::operations::plan::Planned;
 use crate::operations::plan::change::{Mode, PlainValue, ProviderChange, SecretSource, Subject};
+use crate::operations::{Operations, Written};
 use crate::validate::{RequestValidator, entry};
 
-#[tonic::async_trait]
-impl Providers for Services {
-    async fn create_provider(
+impl Operations {
+    pub(crate) async fn create_provider(
         &self,
-        request: Request<v1::CreateProviderRequest>,
-    ) -> Result<Response<v1::CreateProviderResponse>, Status> {
-        let (call, request) = split_request(request)?;
+        call: &Call,
+        request: v1::CreateProviderRequest,
+    ) -> Result<v1::CreateProviderResponse, Error> {
         let mut fields = RequestValidator::default();
         let new = new_provider(&mut fields, request);
         let (subject, change) = fields.finish(|| new)?;
 
         let verification = Verification::new(Probe::First, Wait::ForEdits);
-        let written = self
-            .operations
-            .change(&call, &subject, change, verification)
-            .await?;
+        let written = self.change(call, &subject, change, verification).await?;
 
         let (provider, refreshes) = self.encode_changed(&written);
-        Ok(Response::new(v1::CreateProviderResponse {
+        Ok(v1::CreateProviderResponse {
             provider,
             position: written.position.0,
             refreshes,
             warnings: written.result.changes.warnings,
-        }))
+        })
     }
 
-    async fn get_provider(
+    pub(crate) async fn get_provider(
         &self,
-        request: Request<v1::GetProviderRequest>,
-    ) -> Result<Response<v1::GetProviderResponse>, Status> {
-        let (call, request) = split_request(request)?;
+        call: &Call,
+        request: v1::GetProviderRequest,
+    ) -> Result<v1::GetProviderResponse, Error> {
         let (workspace, name) = named(&request.workspace, "name", &request.name)?;
 
         let (state, provider) = self
-            .operations
-            .get(&call, &workspace, &name, request.consistent)
+            .get(call, &workspace, &name, request.consistent)
             .await?;
 
-        let now = self.operations.replica.now();
-        Ok(Response::new(v1::GetProviderResponse {
-            provider: Some(encode::provider(
-                &state,
-                self.operations.catalog(),
-                &provider,
-                now,
-            )),
+        let now = self.replica.now();
+        Ok(v1::GetProviderResponse {
+            provider: Some(encode::provider(&state, self.catalog(), &provider, now)),
             position: state.meta.position.0,
-        }))
+        })
     }
 
-    async fn list_providers(
+    pub(crate) async fn list_providers(
         &self,
-        request: Request<v1::ListProvidersRequest>,
-    ) -> Result<Response<v1::ListProvidersResponse>, Status> {
-        let (call, request) = split_request(request)?;
+        call: &Call,
+        request: v1::ListProvidersRequest,
+    ) -> Result<v1::ListProvidersResponse, Error> {
         let (workspace, page) = page::request(
             &request.workspace,
             request.all_workspaces,
@@ -87,26 +80,24 @@ impl Providers for Services {
         )?;
 
         let has_labels = |provider: &Provider| has_all(&provider.labels, &request.labels);
-        let list = self
-            .operations
-            .list_where(&call, workspace.as_ref(), page, has_labels)?;
+        let list = self.list(call, workspace.as_ref(), page, has_labels)?;
 
-        let now = self.operations.replica.now();
-        let catalog = self.operations.catalog();
+        let now = self.replica.now();
+        let catalog = self.catalog();
         let (providers, next_page_token) = page::fill_by_age(&list, |provider| {
             Some(encode::provider(&list.state, catalog, provider, now))
         });
-        Ok(Response::new(v1::ListProvidersResponse {
+        Ok(v1::ListProvidersResponse {
             providers,
             next_page_token,
-        }))
+        })
     }
 
-    async fn update_provider(
+    pub(crate) async fn update_provider(
         &self,
-        request: Request<v1::UpdateProviderRequest>,
-    ) -> Result<Response<v1::UpdateProviderResponse>, Status> {
-        let (call, request) = split_request(request)?;
+        call: &Call,
+        request: v1::UpdateProviderRequest,
+    ) -> Result<v1::UpdateProviderResponse, Error> {
         let mut fields = RequestValidator::default();
         let waits = request.wait;
         let must_apply = request.wait && !request.accept_pending;
@@ -115,16 +106,13 @@ impl Providers for Services {
 
         let wait = if waits { Wait::Always } else { Wait::ForEdits };
         let verification = Verification::new(Probe::First, wait);
-        let written = self
-            .operations
-            .change(&call, &subject, change, verification)
-            .await?;
+        let written = self.change(call, &subject, change, verification).await?;
         if must_apply && written.result.is_pending {
-            return Err(error::new(Reason::OutcomeUnknown, PENDING).into());
+            return Err(error::new(Reason::OutcomeUnknown, PENDING));
         }
 
         let (provider, refreshes) = self.encode_changed(&written);
-        Ok(Response::new(v1::UpdateProviderResponse {
+        Ok(v1::UpdateProviderResponse {
             pending: written.result.is_pending,
             unchanged_material: written.result.is_material_unchanged(),
             known_refresh_token: written.result.is_token_known(),
@@ -133,28 +121,39 @@ impl Providers for Services {
             refreshes,
             warnings: written.result.changes.warnings,
             destinations: written.result.changes.destinations,
-        }))
+        })
     }
 
-    async fn delete_provider(
+    pub(crate) async fn delete_provider(
         &self,
-        request: Request<v1::DeleteProviderRequest>,
-    ) -> Result<Response<v1::DeleteProviderResponse>, Status> {
-        let (call, request) = split_request(request)?;
+        call: &Call,
+        request: v1::DeleteProviderRequest,
+    ) -> Result<v1::DeleteProviderResponse, Error> {
         let (workspace, name) = named(&request.workspace, "name", &request.name)?;
+        let permit = call.require(Role::Maintainer, &workspace)?;
+        let command = |&Provider { id, .. }: &Provider| {
+            Ok(if request.revoke {
+                Command::RevokeProvider(RevokeProvider { id })
+            } else {
+                Command::DeleteProvider(DeleteProvider { id })
+            })
+        };
 
-        let written = self
-            .operations
-            .delete_provider(&call, &workspace, &name, request.revoke)
-            .await?;
-        Ok(Response::new(v1::DeleteProviderResponse {
+        let mut deleted = self.delete(&permit, &workspace, &name, command).await;
+        if let Err(error) = &mut deleted
+            && error.reason == Reason::InUse
+            && request.revoke
+            && let Some(advice) = revocation_advice(&self.state(), &workspace, &name)
+        {
+            error.message = format!("{}; {advice}", error.message);
+        }
+        let written = deleted?;
+        Ok(v1::DeleteProviderResponse {
             deleted: written.result,
             position: written.position.0,
-        }))
+        })
     }
-}
 
-impl Services {
     /// Encodes the provider after a change, and the status of the refreshes that the change
     /// affected.
     pub(super) fn encode_changed(
@@ -162,21 +161,19 @@ impl Services {
         written: &Written<Planned>,
     ) -> (Option<v1::Provider>, Vec<v1::RefreshStatus>) {
         let state = &written.state;
-        let now = self.operations.replica.now();
+        let now = self.replica.now();
 
         let provider = state
             .providers
             .get(&written.result.provider.id)
-            .map(|provider| encode::provider(state, self.operations.catalog(), provider, now));
+            .map(|provider| encode::provider(state, self.catalog(), provider, now));
 
         let refreshes = written
             .result
             .refreshes
             .iter()
             .filter_map(|refresh| state.credentials.get(&refresh.id))
-            .filter_map(|credential| {
-                encode::refresh(state, self.operations.catalog(), credential, now)
-            })
+            .filter_map(|credential| encode::refresh(state, self.catalog(), credential, now))
             // An earlier change may be pending although this one has been applied.
             .map(|status| v1::RefreshStatus {
                 change_pending: status.change_pending && written.result.is_pending,
@@ -286,4 +283,28 @@ fn expiry_changes(
             Some((key, expiry(*at)))
         })
         .collect()
+}
+
+/// Names the command that revokes the grant of a provider which is in use.
+fn revocation_advice(state: &State, workspace: &Workspace, name: &Name) -> Option<String> {
+    let provider = state.provider_named(workspace, name)?;
+    let mut refreshed = state
+        .credentials_of(provider)
+        .filter(|c| c.refresh.is_some());
+    let key = &refreshed.next()?.id.key;
+
+    let command = suggest!(
+        "provider refresh delete {} --credential-key {} --revoke",
+        name,
+        key
+    );
+    let others = if refreshed.next().is_some() {
+        ", and likewise for its other credentials"
+    } else {
+        ""
+    };
+    Some(format!(
+        "nothing was revoked; to revoke its grant while it is in use, run {}{others}",
+        command.in_workspace(workspace)
+    ))
 }

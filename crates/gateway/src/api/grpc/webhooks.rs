@@ -1,70 +1,104 @@
-//! The gRPC service `evermint.v1.Webhooks`, which manages the receivers of a workspace's events.
+//! The service `evermint.v1.Webhooks`, which manages the receivers of a workspace's events. The
+//! server crate delivers them.
 
 use std::collections::BTreeSet;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use evermint_core::command::{Command, CreateWebhook, DeleteWebhook, Kind, UpdateWebhook};
+use evermint_core::id::{Name, WebhookId, Workspace};
+use evermint_core::secret::{Sealed, Secret};
+use evermint_core::state::State;
+use evermint_core::suggest;
 use evermint_core::webhook::{EventType, Webhook};
+use evermint_proto::reason::Reason;
 use evermint_proto::v1;
-use evermint_proto::v1::webhooks_server::Webhooks;
-use tonic::{Request, Response, Status};
+use evermint_seal::Context;
+use uuid::Uuid;
 
-use super::{Services, named, secret_text, split_request};
-use crate::operations::webhooks::WebhookChanges;
+use super::{named, page, secret_text, workspace};
+use crate::auth::caller::Call;
+use crate::auth::roles::Role;
+use crate::error::{self, Error};
+use crate::operations::Operations;
 use crate::validate::RequestValidator;
 
 /// Maximum length of a receiver's URL, in bytes.
-pub(super) const URL_MAX: usize = 2_048;
+const URL_MAX: usize = 2_048;
 /// Maximum time for which a replaced secret keeps signing: 30 days.
 const GRACE_MAX_MS: u64 = 30 * 86_400_000;
 
-#[tonic::async_trait]
-impl Webhooks for Services {
-    async fn create_webhook(
+impl Operations {
+    /// Needs the editor role, because a webhook decides where the replicas send requests.
+    pub(crate) async fn create_webhook(
         &self,
-        request: Request<v1::CreateWebhookRequest>,
-    ) -> Result<Response<v1::CreateWebhookResponse>, Status> {
-        let (call, request) = split_request(request)?;
+        call: &Call,
+        request: v1::CreateWebhookRequest,
+    ) -> Result<v1::CreateWebhookResponse, Error> {
         let mut fields = RequestValidator::default();
         let workspace = fields.workspace(&request.workspace);
         let name = fields.parse("name", &request.name);
         fields.text("url", &request.url, URL_MAX);
         let types = types(&mut fields, &request.events);
-        let name = fields.finish(|| Some((workspace?, name?)))?;
+        let (workspace, name) = fields.finish(|| workspace.zip(name))?;
 
-        let written = self
-            .operations
-            .create_webhook(&call, name, request.url, types);
-        let written = written.await?;
+        let permit = call.require(Role::Editor, &workspace)?;
+        self.check_receiver(&request.url)?;
+        let id = WebhookId(Uuid::new_v4().as_u128());
+        let (secret, key) = self.new_webhook_key(id)?;
 
-        Ok(Response::new(v1::CreateWebhookResponse {
-            webhook: written.result.0.as_deref().map(encode),
-            secret: secret_text(written.result.1.as_ref()),
+        let command = Command::CreateWebhook(CreateWebhook {
+            id,
+            workspace,
+            name,
+            url: request.url,
+            types,
+            key,
+        });
+        let written = self.propose(&permit, command).await?;
+        Ok(v1::CreateWebhookResponse {
+            webhook: written.state.webhooks.all.get(&id).map(|w| encode(w)),
+            secret: secret_text(Some(&secret)),
             position: written.position.0,
-        }))
+        })
     }
 
-    async fn list_webhooks(
+    pub(crate) async fn list_webhooks(
         &self,
-        request: Request<v1::ListWebhooksRequest>,
-    ) -> Result<Response<v1::ListWebhooksResponse>, Status> {
-        let (call, request) = split_request(request)?;
-        let mut fields = RequestValidator::default();
-        let workspace = fields.workspace(&request.workspace);
-        let workspace = fields.finish(|| workspace)?;
-        let webhooks = self.operations.webhooks(&call, &workspace)?;
-        let all = webhooks.iter().map(|w| (w.name.to_string(), encode(w)));
+        call: &Call,
+        request: v1::ListWebhooksRequest,
+    ) -> Result<v1::ListWebhooksResponse, Error> {
+        let workspace = workspace(&request.workspace)?;
+        call.require(Role::Reader, &workspace)?;
+
+        let state = self.state();
+        let mut all = Vec::from_iter(state.webhooks.in_workspace(&workspace));
+        all.sort_by_key(|webhook| &webhook.name);
+        let all = all.into_iter().map(|w| (w.name.to_string(), encode(w)));
         let (webhooks, next_page_token) =
-            super::page::by_key(all, &request.page_token, request.page_size)?;
-        Ok(Response::new(v1::ListWebhooksResponse {
+            page::by_key(all, &request.page_token, request.page_size)?;
+        Ok(v1::ListWebhooksResponse {
             webhooks,
             next_page_token,
-        }))
+        })
     }
 
-    async fn update_webhook(
+    pub(crate) async fn update_webhook(
         &self,
-        request: Request<v1::UpdateWebhookRequest>,
-    ) -> Result<Response<v1::UpdateWebhookResponse>, Status> {
-        let (call, request) = split_request(request)?;
+        call: &Call,
+        request: v1::UpdateWebhookRequest,
+    ) -> Result<v1::UpdateWebhookResponse, Error> {
+        let sets_events = !request.events.is_empty();
+        self.change_webhook(call, request, sets_events).await
+    }
+
+    /// With `sets_events`, no events stand for all.
+    pub(super) async fn change_webhook(
+        &self,
+        call: &Call,
+        request: v1::UpdateWebhookRequest,
+        sets_events: bool,
+    ) -> Result<v1::UpdateWebhookResponse, Error> {
         let mut fields = RequestValidator::default();
         let workspace = fields.workspace(&request.workspace);
         let name = fields.parse("name", &request.name);
@@ -77,40 +111,103 @@ impl Webhooks for Services {
             (false, Some(1..)) => fields.problem("grace_ms", "needs rotate_secret"),
             (false, Some(0) | None) => {}
         }
-        let changes = WebhookChanges {
-            url: Some(request.url).filter(|url| !url.is_empty()),
-            types: Some(types(&mut fields, &request.events)).filter(|types| !types.is_empty()),
-            grace_ms: request.grace_ms.filter(|_| request.rotate_secret),
-        };
-        if let Some(url) = &changes.url {
+        let types = sets_events.then(|| types(&mut fields, &request.events));
+        let url = Some(request.url).filter(|url| !url.is_empty());
+        if let Some(url) = &url {
             fields.text("url", url, URL_MAX);
         }
-        let name = fields.finish(|| Some((workspace?, name?)))?;
+        let (workspace, name) = fields.finish(|| workspace.zip(name))?;
 
-        let written = self.operations.update_webhook(&call, name, changes).await?;
-        Ok(Response::new(v1::UpdateWebhookResponse {
-            webhook: written.result.0.as_deref().map(encode),
-            secret: secret_text(written.result.1.as_ref()),
+        let permit = call.require(Role::Editor, &workspace)?;
+        if let Some(url) = &url {
+            self.check_receiver(url)?;
+        }
+        let id = self.find_webhook(&workspace, &name).await?;
+        let id = id.ok_or_else(|| error::not_found(Kind::Webhook, &name))?;
+
+        // Only two secrets sign, and a third would end the oldest, which the receiver may still use.
+        let grace_ms = request.grace_ms.unwrap_or(0);
+        if grace_ms > 0 && self.is_in_grace_period(id) {
+            let end = suggest!("webhook update {} --rotate-secret --grace 0s", &name);
+            let message = format!(
+                "the grace period of the last rotation is still running; wait for its end, or end \
+                 both secrets with {}",
+                end.in_workspace(&workspace)
+            );
+            return Err(error::new(Reason::FailedPrecondition, message));
+        }
+
+        let new = request.rotate_secret.then(|| self.new_webhook_key(id));
+        let (secret, key) = new.transpose()?.unzip();
+        let command = Command::UpdateWebhook(UpdateWebhook {
+            id,
+            url,
+            types,
+            key,
+            grace_ms,
+        });
+        let written = self.propose(&permit, command).await?;
+        Ok(v1::UpdateWebhookResponse {
+            webhook: written.state.webhooks.all.get(&id).map(|w| encode(w)),
+            secret: secret_text(secret.as_ref()),
             position: written.position.0,
-        }))
+        })
     }
 
-    async fn delete_webhook(
+    pub(crate) async fn delete_webhook(
         &self,
-        request: Request<v1::DeleteWebhookRequest>,
-    ) -> Result<Response<v1::DeleteWebhookResponse>, Status> {
-        let (call, request) = split_request(request)?;
-        let name = named(&request.workspace, "name", &request.name)?;
-        let written = self.operations.delete_webhook(&call, name).await?;
-        Ok(Response::new(v1::DeleteWebhookResponse {
+        call: &Call,
+        request: v1::DeleteWebhookRequest,
+    ) -> Result<v1::DeleteWebhookResponse, Error> {
+        let (workspace, name) = named(&request.workspace, "name", &request.name)?;
+        let permit = call.require(Role::Editor, &workspace)?;
+
+        let id = self.find_webhook(&workspace, &name).await?;
+        let command = id.map(|id| Command::DeleteWebhook(DeleteWebhook { id }));
+        let written = self.propose_if_any(&permit, command).await?;
+        Ok(v1::DeleteWebhookResponse {
             deleted: written.result,
             position: written.position.0,
-        }))
+        })
+    }
+
+    async fn find_webhook(
+        &self,
+        workspace: &Workspace,
+        name: &Name,
+    ) -> Result<Option<WebhookId>, Error> {
+        let look_up = |state: &State| Some(state.webhooks.named(workspace, name)?.id);
+        self.replica.find(look_up).await
+    }
+
+    fn is_in_grace_period(&self, id: WebhookId) -> bool {
+        let state = self.state();
+        let webhook = state.webhooks.all.get(&id);
+        let former = webhook.and_then(|webhook| webhook.former_key.as_ref());
+        former.is_some_and(|(_, until)| self.replica.now() < *until)
+    }
+
+    fn check_receiver(&self, url: &str) -> Result<(), Error> {
+        let checked = self.ports.web.check_receiver(url);
+        checked.map_err(|problem| error::invalid_field("url", &problem))
+    }
+
+    /// Generates a signing key of 256 bits. Returns its text for the receiver (`whsec_…`) and its
+    /// encrypted form.
+    fn new_webhook_key(&self, id: WebhookId) -> Result<(Secret, Sealed), Error> {
+        let mut random = vec![0; 32];
+        aws_lc_rs::rand::fill(&mut random)
+            .map_err(|_| error::internal("the system provides no random numbers"))?;
+        let mut text = String::with_capacity(64);
+        text.push_str("whsec_");
+        STANDARD.encode_string(&random, &mut text);
+        let key = self.seal(&Context::Webhook { id }, &Secret::new(random))?;
+        Ok((Secret::from(text), key))
     }
 }
 
 /// Decodes the types of events to which a webhook subscribes.
-pub(super) fn types(fields: &mut RequestValidator, events: &[String]) -> BTreeSet<EventType> {
+fn types(fields: &mut RequestValidator, events: &[String]) -> BTreeSet<EventType> {
     fields.count("events", events.len(), EventType::ALL.len());
     let events = events.iter().take(EventType::ALL.len()).enumerate();
     let types = events.filter_map(|(n, text)| fields.parse(format!("events[{n}]"), text));

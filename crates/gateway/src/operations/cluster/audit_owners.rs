@@ -14,14 +14,14 @@ use evermint_core::involved::Involved;
 use evermint_core::state::State;
 
 /// Looks up the owners of records in one state.
-pub(super) struct AuditOwners<'a> {
+pub(crate) struct AuditOwners<'a> {
     state: &'a State,
     /// The deleted providers by id. Finding them scans the trail, so it is done only if needed.
     deleted: OnceCell<BTreeMap<ProviderId, &'a Involved>>,
 }
 
 impl<'a> AuditOwners<'a> {
-    pub(super) fn new(state: &'a State) -> Self {
+    pub(crate) fn new(state: &'a State) -> Self {
         Self {
             state,
             deleted: OnceCell::new(),
@@ -29,7 +29,7 @@ impl<'a> AuditOwners<'a> {
     }
 
     /// `None` for a record about the cluster, or about a provider of which no trace is left.
-    pub(super) fn find<'r>(&'r self, record: &'r AuditRecord) -> Option<Cow<'r, Involved>> {
+    pub(crate) fn find<'r>(&'r self, record: &'r AuditRecord) -> Option<Cow<'r, Involved>> {
         if let Some(involved) = record.involved.as_deref() {
             return Some(Cow::Borrowed(involved));
         }

@@ -36,7 +36,7 @@ const PROVIDER_COMMANDS: [&str; 9] = [
 const PROFILE_COMMANDS: [&str; 3] = ["import-profiles", "update-profile", "delete-profile"];
 
 /// The provider of the wanted records.
-pub(super) struct AuditSubject {
+pub(crate) struct AuditSubject {
     /// The ids of the providers that have or had the name. Empty if it is deleted, and the record
     /// of its creation is gone.
     ids: Vec<ProviderId>,
@@ -53,7 +53,7 @@ impl AuditSubject {
     /// A name stands for every provider that has had it, so that a new one cannot hide who had
     /// access to an old one. The exception is a search for mints alone: `evermint explain` shows it
     /// as the history of the current provider.
-    pub(super) fn find(
+    pub(crate) fn find(
         state: &State,
         workspace: &Workspace,
         name: &Name,
@@ -98,7 +98,7 @@ impl AuditSubject {
 
     /// Whether an event with this `owner` is about the provider, and if given, about its credential
     /// `key`.
-    pub(super) fn matches(
+    pub(crate) fn matches(
         &self,
         event: &AuditEvent,
         owner: Option<&Involved>,

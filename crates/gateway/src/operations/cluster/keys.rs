@@ -1,92 +1,22 @@
-//! Shows and rotates the cluster's keys. Data keys encrypt the secrets, and key-encryption keys
+//! Works out the status of the cluster's keys. Data keys encrypt the secrets, and key-encryption keys
 //! (KEKs) encrypt the data keys.
 //!
 //! Each replica is started with a list of KEKs, and wants the first one to be used. Once all
 //! replicas want the same one, the leader *wraps* (encrypts) the data keys with it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
-use evermint_core::command::{AddDataKey, Command};
 use evermint_core::id::{Position, ReplicaId};
-use evermint_core::secret::DataKeyId;
 use evermint_core::state::State;
-use evermint_seal::rotation;
+use evermint_proto::v1;
 
-use crate::auth::caller::Call;
-use crate::auth::roles::{Role, RoleTarget};
-use crate::error::{self, Error};
-use crate::operations::{Operations, Written};
 use crate::ports::MemberStatus;
 
-/// The keys of the cluster.
-pub(crate) struct KeyStatus {
-    pub(crate) keks: Vec<KekStatus>,
-    /// The condition for the next step, if the certificate authority is being replaced.
-    pub(crate) ca_change_waits_for: Option<String>,
-    pub(crate) state: Arc<State>,
-}
-
-/// A key-encryption key.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) struct KekStatus {
-    pub(crate) name: String,
-    /// Number of data keys that it encrypts.
-    pub(crate) data_keys: usize,
-    /// Replicas that have it.
-    pub(crate) held_by: Vec<ReplicaId>,
-    /// Replicas that are configured to use it.
-    pub(crate) wanted_by: Vec<ReplicaId>,
-    /// Why the cluster still needs it.
-    pub(crate) needed_for: Vec<String>,
-    /// The condition that must hold before data keys are encrypted with it.
-    pub(crate) waits_for: Option<String>,
-}
-
-impl Operations {
-    pub(crate) async fn key_status(
-        &self,
-        call: &Call,
-        consistent: bool,
-    ) -> Result<KeyStatus, Error> {
-        call.require(Role::Reader, RoleTarget::Everywhere)?;
-        let state = self.replica.read(consistent).await?;
-        let peers = self.ports.control.status().peers;
-        Ok(KeyStatus {
-            keks: keks(&state, &peers),
-            ca_change_waits_for: ca_change_waits_for(&state, &peers),
-            state,
-        })
-    }
-
-    /// Starts to replace the certificate authority of the replicas.
-    pub(crate) async fn replace_authority(&self, call: &Call) -> Result<(), Error> {
-        let permit = call.require(Role::Admin, RoleTarget::Everywhere)?;
-        self.replica.admit_writer().await?;
-        let control = &self.ports.control;
-        Ok(control.replace_authority(Some(permit.origin())).await?)
-    }
-
-    /// Creates a data key. All secrets are encrypted with it in the background.
-    pub(crate) async fn rotate_data_key(&self, call: &Call) -> Result<Written<DataKeyId>, Error> {
-        let permit = call.require(Role::Admin, RoleTarget::Everywhere)?;
-        self.replica.catch_up().await?;
-        let next = rotation::next_data_key(self.keyring(), &self.state());
-        let (id, wrapped) = next.map_err(|error| {
-            tracing::error!(%error, "cannot create a data key");
-            error::internal("this replica cannot create a data key; see its log")
-        })?;
-        let command = Command::AddDataKey(AddDataKey { id, wrapped });
-        let written = self.propose(&permit, command).await?;
-        Ok(written.map(|_, _| id))
-    }
-}
-
 /// The members, as the leader knows them.
-type MemberStatuses = BTreeMap<ReplicaId, MemberStatus>;
+pub(crate) type MemberStatuses = BTreeMap<ReplicaId, MemberStatus>;
 
 /// The status of each key-encryption key that is in use or that a replica has.
-fn keks(state: &State, peers: &MemberStatuses) -> Vec<KekStatus> {
+pub(crate) fn keks(state: &State, peers: &MemberStatuses) -> Vec<v1::KeyEncryptionKey> {
     let in_use = || state.data_keys.values().map(|key| &key.kek);
     let members = state.replicas.keys().filter_map(|id| peers.get(id));
     let held_keks = members.flat_map(|peer| &peer.keks);
@@ -98,19 +28,21 @@ fn keks(state: &State, peers: &MemberStatuses) -> Vec<KekStatus> {
 
         // A replica wants this KEK, but some data key is still wrapped with another one.
         let is_next = !wanted_by.is_empty() && in_use().any(|kek| kek != name);
-        KekStatus {
+        let ids = |replicas: Vec<ReplicaId>| replicas.into_iter().map(|id| id.0).collect();
+        let data_keys = in_use().filter(|kek| *kek == name).count();
+        v1::KeyEncryptionKey {
             name: name.clone(),
-            data_keys: in_use().filter(|kek| *kek == name).count(),
-            held_by,
-            wanted_by,
+            data_keys: u32::try_from(data_keys).unwrap_or(u32::MAX),
+            replicas: ids(held_by),
+            wanted_by: ids(wanted_by),
             needed_for: needed_for(state, peers, name),
-            waits_for: is_next.then(|| {
-                if not_wanted_by.is_empty() {
-                    "the leader, which is about to change them".to_owned()
-                } else {
-                    format!("{}, to be started with it", list(&not_wanted_by))
-                }
-            }),
+            waits_for: if !is_next {
+                String::new()
+            } else if not_wanted_by.is_empty() {
+                "the leader, which is about to change them".to_owned()
+            } else {
+                format!("{}, to be started with it", list(&not_wanted_by))
+            },
         }
     };
     names.into_iter().map(status).collect()
@@ -118,7 +50,7 @@ fn keks(state: &State, peers: &MemberStatuses) -> Vec<KekStatus> {
 
 /// Describes what the change to another certificate authority waits for: the replicas that have not
 /// applied its newest step, or else the leader. `None` if there is no such change.
-fn ca_change_waits_for(state: &State, peers: &MemberStatuses) -> Option<String> {
+pub(crate) fn ca_change_waits_for(state: &State, peers: &MemberStatuses) -> Option<String> {
     let change = state.cluster_ca.as_ref()?.change.as_ref()?;
     let (_, behind) = partition(state, peers, |peer| peer.applied >= Some(change.position));
     Some(if behind.is_empty() {
@@ -207,9 +139,9 @@ mod tests {
         let shown: Vec<_> = keks
             .iter()
             .map(|kek| {
-                let why = match &kek.waits_for {
-                    None => kek.needed_for.join("; "),
-                    Some(reason) => format!("waits for {reason}"),
+                let why = match kek.waits_for.as_str() {
+                    "" => kek.needed_for.join("; "),
+                    reason => format!("waits for {reason}"),
                 };
                 (kek.name.as_str(), why)
             })

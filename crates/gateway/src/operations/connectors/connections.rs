@@ -1,12 +1,10 @@
-//! Reads, lists, imports and rotates the connections of a connector. A connection holds the grant
-//! of one user.
+//! Imports the grants of a connector's users as connections.
 //!
 //! The connector's own credential, its *template*, has the configuration that each connection
 //! starts from. Refresh tokens are compared by their *fingerprints*, which are keyed hashes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use evermint_core::command::{
     ApplyPlan, Command, Done, ImportConnections, ImportedGrant, Kind, Refusal,
@@ -30,14 +28,9 @@ use super::tenants::UserSettings;
 use crate::auth::caller::Call;
 use crate::auth::roles::Role;
 use crate::error::{self, Error};
-use crate::operations::page::{List, PageRequest};
+use crate::operations::Operations;
 use crate::operations::plan::grant::known_elsewhere;
-use crate::operations::refresh::refreshes::{RotateRequest, RotationOutcome};
-use crate::operations::{Operations, Written};
 use crate::validate::RequestValidator;
-
-/// Maximum number of connections that are examined for one page, whether they match or not.
-const SCAN_MAX: usize = 20_000;
 
 /// A grant that the connector's app got elsewhere.
 pub(crate) struct Grant {
@@ -49,86 +42,8 @@ pub(crate) struct Grant {
 }
 
 impl Operations {
-    pub(crate) async fn get_connection(
-        &self,
-        call: &Call,
-        named: &ConnectorName,
-        user: &UserId,
-        consistent: bool,
-    ) -> Result<(Arc<State>, Arc<Provider>), Error> {
-        let (_, connector) = self.permitted_connector(call, named, Role::Reader).await?;
-        let mut state = self.replica.read(consistent).await?;
-        if state.connection(connector.id, user).is_none() {
-            self.replica.try_catch_up().await;
-            state = self.state();
-        }
-        let connection = state.connection(connector.id, user).cloned();
-        Ok((state, connection.ok_or_else(|| connection_not_found(user))?))
-    }
-
-    /// Lists the connections whose user begins with `prefix` and that are `wanted`.
-    pub(crate) async fn list_connections(
-        &self,
-        call: &Call,
-        named: &ConnectorName,
-        prefix: &str,
-        page: PageRequest<UserId>,
-        wanted: impl Fn(&State, &Provider) -> bool,
-    ) -> Result<List<Provider, UserId>, Error> {
-        let (_, connector) = self.permitted_connector(call, named, Role::Reader).await?;
-        let state = self.state();
-        let after = page.after.as_ref();
-        let from = after.map_or(prefix, |after| prefix.max(after.as_str()));
-
-        // The page ends early after `SCAN_MAX` connections, so the next one continues after the
-        // last user that was examined, even if that user was not wanted.
-        let mut items = Vec::new();
-        let mut last = None;
-        let mut next = None;
-        let rest = state.connections_of(connector.id, from);
-        let rest = rest.filter(|connection| connection.user() != after);
-        let has_prefix =
-            |c: &&Arc<Provider>| c.user().is_some_and(|u| u.as_str().starts_with(prefix));
-        for (seen, connection) in rest.take_while(has_prefix).enumerate() {
-            if items.len() == page.size || seen == SCAN_MAX {
-                next = last;
-                break;
-            }
-            last = connection.user().cloned();
-            if wanted(&state, connection) {
-                items.push(Arc::clone(connection));
-            }
-        }
-        Ok(List { items, next, state })
-    }
-
-    /// Makes the next mint of a connection due now, and waits for its outcome.
-    pub(crate) async fn rotate_connection(
-        &self,
-        call: &Call,
-        named: &ConnectorName,
-        user: &UserId,
-        wait: Duration,
-    ) -> Result<Written<(RotationOutcome, CredentialId)>, Error> {
-        let (permit, connector) = self
-            .permitted_connector(call, named, Role::Maintainer)
-            .await?;
-        require_logins(&connector)?;
-        let look_up = |state: &State| {
-            let credential = state.sole_credential(state.connection(connector.id, user)?)?;
-            Some(credential.id.clone())
-        };
-        let credential = self.replica.find(look_up).await?;
-        let request = RotateRequest {
-            revoke_after: None,
-            wait,
-        };
-        let credential = credential.ok_or_else(|| connection_not_found(user))?;
-        self.rotate(call, &permit, credential, request).await
-    }
-
     /// Stores the grants of users who have no connection. Returns their number, and the position.
-    pub(crate) async fn import_connections(
+    pub(crate) async fn import_grants(
         &self,
         call: &Call,
         named: &ConnectorName,
@@ -235,7 +150,7 @@ impl Operations {
 }
 
 /// Refuses a request about logins or mints if the connector has none.
-pub(super) fn require_logins(connector: &Provider) -> Result<(), Error> {
+pub(crate) fn require_logins(connector: &Provider) -> Result<(), Error> {
     if connector.takes_user_keys() {
         let (name, rule) = (connector.name.clone(), NO_LOGINS.to_owned());
         return Err(Refusal::Connector { name, rule }.into());
@@ -244,14 +159,10 @@ pub(super) fn require_logins(connector: &Provider) -> Result<(), Error> {
 }
 
 /// The one credential of a connector or a connection.
-pub(super) fn credential_of<'a>(
+pub(crate) fn credential_of<'a>(
     state: &'a State,
     provider: &Provider,
 ) -> Result<&'a Arc<Credential>, Error> {
     let credential = state.sole_credential(provider);
     credential.ok_or_else(|| error::not_found(Kind::Connector, &provider.name))
-}
-
-fn connection_not_found(user: &UserId) -> Error {
-    error::not_found(Kind::Connection, format_args!("of user {user}"))
 }

@@ -1,82 +1,20 @@
 //! Deletes connections, and finds the endpoint that revokes their grants.
 
 use evermint_core::command::{Command, DeleteConnection};
-use evermint_core::connector::UserId;
 use evermint_core::credential::{Credential, RefreshConfig};
 use evermint_core::profile::refresh::RefreshRequest;
 use evermint_core::provider::Provider;
-use evermint_core::revocation::{End, Hold, Stage};
 use evermint_core::state::State;
 
-use super::ConnectorName;
 use super::connections::credential_of;
-use crate::auth::caller::{Call, Permit};
-use crate::auth::roles::Role;
+use crate::auth::caller::Permit;
 use crate::error::Error;
 use crate::operations::{Operations, Written};
 
-/// The effect of deleting a connection.
-#[derive(Default)]
-pub(crate) struct Disconnected {
-    pub(crate) is_deleted: bool,
-    pub(crate) is_revoking: bool,
-    pub(crate) is_user_key: bool,
-    /// Why the grant stays at the issuer although the caller wanted it revoked.
-    pub(crate) cause: String,
-}
-
 impl Operations {
-    /// Deletes a user's connection, and revokes its grant at the issuer unless `keeps_grant` is
-    /// set.
-    pub(crate) async fn delete_connection(
-        &self,
-        call: &Call,
-        named: &ConnectorName,
-        user: &UserId,
-        keeps_grant: bool,
-    ) -> Result<Written<Disconnected>, Error> {
-        let (permit, connector) = self
-            .permitted_connector(call, named, Role::Maintainer)
-            .await?;
-        let state = self.replica.read(true).await?;
-        let Some(connection) = state.connection(connector.id, user) else {
-            return Ok(Written {
-                result: Disconnected::default(),
-                position: state.meta.position,
-                state,
-            });
-        };
-
-        let credential = &credential_of(&state, connection)?.id;
-        let written = self
-            .disconnect(&permit, &state, connection, keeps_grant)
-            .await?;
-        let position = written.position;
-
-        Ok(written.map(|is_deleted, state| {
-            // The deletion has opened a revocation, unless there is nothing to do. Report its cause
-            // if it leaves the grant valid, for example because another user has connected the same
-            // account.
-            let revocation = state
-                .revocations_of(credential)
-                .find(|r| r.id.asked == position);
-            let cause = match revocation.map(|r| &r.stage) {
-                Some(Stage::Ended(ended)) if matches!(ended.end, End::Kept(_)) => ended.end.cause(),
-                Some(Stage::Open(work)) if work.hold() == Some(Hold::SharedAccount) => &work.cause,
-                Some(_) | None => "",
-            };
-            Disconnected {
-                is_deleted,
-                is_user_key: connector.takes_user_keys(),
-                is_revoking: revocation.is_some() && cause.is_empty(),
-                cause: cause.to_owned(),
-            }
-        }))
-    }
-
     /// Proposes the deletion. The command carries a copy of the connector's secrets, which the
     /// revocation needs.
-    pub(super) async fn disconnect(
+    pub(crate) async fn disconnect(
         &self,
         permit: &Permit,
         state: &State,

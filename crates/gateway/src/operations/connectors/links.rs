@@ -19,21 +19,20 @@ use evermint_core::profile::catalog::CatalogEntry;
 use evermint_core::provider::Provider;
 use evermint_core::secret::Secret;
 use evermint_core::spent::REFRESH_TOKEN;
-use evermint_core::suggest;
 use evermint_proto::reason::Reason;
 use tokio::time::Instant;
 use url::Url;
 use uuid::Uuid;
 
-use super::connections::{credential_of, require_logins};
+use super::ConnectorName;
+use super::connections::credential_of;
 use super::tenants::{Settings, UserSettings};
-use super::{ConnectorName, settings_of};
 use crate::auth::caller::{Call, Caller};
 use crate::auth::roles::Role;
 use crate::error::{self, Error};
 use crate::operations::commit::{Probe, Verification, Wait};
 use crate::operations::login::address::without_query;
-use crate::operations::login::steps::{Link, LinkChoices, Pending, StartPage, Target};
+use crate::operations::login::steps::{LinkChoices, Pending, StartPage, Target};
 use crate::operations::plan::Planned;
 use crate::operations::plan::change::{ConnectorChange, Mode, ProviderChange, Subject};
 use crate::operations::plan::grant::has_refresh_token;
@@ -54,59 +53,9 @@ pub(crate) struct LinkRequest {
 }
 
 impl Operations {
-    /// Creates the link of a user. Also returns whether its return address was added to the
-    /// connector.
-    pub(crate) async fn create_link(
-        &self,
-        call: &Call,
-        named: &ConnectorName,
-        user: UserId,
-        request: LinkRequest,
-    ) -> Result<(Link, bool), Error> {
-        // Check the caller first. Then catch up and read the connector again, because a return
-        // address may have been removed a moment ago.
-        self.permitted_connector(call, named, Role::Editor).await?;
-        self.replica.catch_up().await?;
-        let (permit, connector) = self.permitted_connector(call, named, Role::Editor).await?;
-        require_logins(&connector)?;
-        let connector =
-            Box::pin(self.with_registered_client(call, &permit, connector, &user)).await?;
-
-        let mut pending = self.pending_user_login(call, &connector, user, &request)?;
-
-        // The return address has to be one that the connector lists. If it lists none yet, an
-        // operator's link adds the first one, but a client's link cannot.
-        let listed = &settings_of(&connector)?.return_to;
-        let is_operator = !matches!(call.caller, Caller::Client(_));
-        let mut is_added = false;
-        pending.return_to = match (request.return_to, listed.as_slice()) {
-            (None, []) => None,
-            (None, [only]) => Some(only.clone()),
-            (Some(url), _) if listed.contains(&without_query(&url)) => Some(url.into()),
-            (Some(url), []) if is_operator => {
-                self.add_first_address(call, &connector, &url).await?;
-                is_added = true;
-                Some(url.into())
-            }
-            (_, listed) => {
-                let problem = format!(
-                    "must be one of the connector's addresses [{}]; {} adds one",
-                    listed.join(", "),
-                    suggest!("connector update {} --return-to URL", connector.name)
-                        .in_workspace(&connector.workspace)
-                );
-                return Err(error::invalid_field("return_to", &problem));
-            }
-        };
-        let link = self
-            .store_link(&permit, &connector, &pending, request.ttl)
-            .await?;
-        Ok((link, is_added))
-    }
-
     /// The content of a user's login. It keeps the tenant and the granted scopes of the user's
     /// earlier link.
-    fn pending_user_login(
+    pub(crate) fn pending_user_login(
         &self,
         call: &Call,
         connector: &Provider,
@@ -226,7 +175,7 @@ impl Operations {
     }
 
     /// Stores `url` as the first return address of a connector that has none.
-    async fn add_first_address(
+    pub(crate) async fn add_first_address(
         &self,
         call: &Call,
         connector: &Provider,
@@ -250,7 +199,7 @@ impl Operations {
 
     /// Ends the login whose confirmation the browser of `user` has brought. The result is the
     /// connection, and whether the issuer has not answered yet.
-    pub(crate) async fn confirm_link(
+    pub(crate) async fn connect_user(
         &self,
         call: &Call,
         named: &ConnectorName,

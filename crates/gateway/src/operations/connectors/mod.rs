@@ -16,7 +16,7 @@ pub(crate) mod user_keys;
 use std::sync::Arc;
 use std::time::Duration;
 
-use evermint_core::command::{Command, DeleteProvider, Kind};
+use evermint_core::command::Kind;
 use evermint_core::connector::Connector;
 use evermint_core::id::{Name, ProviderId, Workspace};
 use evermint_core::provider::Provider;
@@ -24,10 +24,9 @@ use evermint_core::state::State;
 use evermint_proto::reason::Reason;
 use tokio::time::Instant;
 
-use super::page::{List, PageRequest, by_age};
-use super::{Operations, RETRY_EVERY, Written};
+use super::{Operations, RETRY_EVERY};
 use crate::auth::caller::{Call, Caller, Permit};
-use crate::auth::roles::{Role, RoleTarget};
+use crate::auth::roles::Role;
 use crate::error::{self, Error};
 
 /// How long one call deletes the connections of a connector.
@@ -36,60 +35,10 @@ const DELETE_TIME: Duration = Duration::from_secs(10);
 /// The number of connections that it deletes at the same time.
 const DELETE_BATCH: usize = 64;
 
-/// What the deletion of a connector does about its users' connections.
-#[derive(Clone, Copy)]
-pub(crate) enum ConnectionPolicy {
-    /// The deletion is refused if there are any.
-    Refuse,
-    /// They are deleted first.
-    Delete { keeps_grants: bool },
-}
-
 impl Operations {
-    /// Deletes a connector. The result is whether it did, and the number of connections that
-    /// remain.
-    pub(crate) async fn delete_connector(
-        &self,
-        call: &Call,
-        workspace: &Workspace,
-        name: &Name,
-        connections: ConnectionPolicy,
-    ) -> Result<Written<(bool, usize)>, Error> {
-        let permit = call.require(Role::Maintainer, workspace)?;
-        let unfinished = |remaining, state: Arc<State>| Written {
-            result: (false, remaining),
-            position: state.meta.position,
-            state,
-        };
-
-        let state = self.replica.read(true).await?;
-        let Some(connector) = connector_named(&state, workspace, name) else {
-            return Ok(unfinished(0, state));
-        };
-        let id = connector.id;
-
-        // Leave the connections alone while the connector is in use. Its deletion is then refused
-        // below, and the users would have lost their grants for nothing.
-        if let ConnectionPolicy::Delete { keeps_grants } = connections
-            && !is_used(&state, id)
-        {
-            drop(state);
-            self.delete_connections(&permit, id, keeps_grants).await?;
-            let state = self.state();
-            let remaining = state.connection_count_of(id) as usize;
-            if remaining > 0 {
-                return Ok(unfinished(remaining, state));
-            }
-        }
-
-        let command = Command::DeleteProvider(DeleteProvider { id });
-        let written = self.propose(&permit, command).await?;
-        Ok(written.map(|is_deleted, _| (is_deleted, 0)))
-    }
-
     /// Deletes connections for [`DELETE_TIME`] at most, as fast as the issuer takes their
     /// revocations.
-    async fn delete_connections(
+    pub(crate) async fn delete_connections(
         &self,
         permit: &Permit,
         connector: ProviderId,
@@ -117,47 +66,7 @@ impl Operations {
         Ok(())
     }
 
-    pub(crate) async fn get_connector(
-        &self,
-        call: &Call,
-        workspace: &Workspace,
-        name: &Name,
-        consistent: bool,
-    ) -> Result<(Arc<State>, Arc<Provider>), Error> {
-        call.require(Role::Reader, workspace)?;
-        let mut state = self.replica.read(consistent).await?;
-        if connector_named(&state, workspace, name).is_none() {
-            self.replica.try_catch_up().await;
-            state = self.state();
-        }
-        let connector = connector_named(&state, workspace, name);
-
-        Ok((
-            state,
-            connector.ok_or_else(|| {
-                super::objects::missing(&self.state(), Kind::Connector, workspace, name)
-            })?,
-        ))
-    }
-
-    /// Lists the connectors of one workspace, or with `None` of all.
-    pub(crate) fn list_connectors(
-        &self,
-        call: &Call,
-        workspace: Option<&Workspace>,
-        page: PageRequest,
-    ) -> Result<List<Provider>, Error> {
-        let target = workspace.map_or(RoleTarget::Everywhere, RoleTarget::from);
-        call.require(Role::Reader, target)?;
-        let state = self.state();
-        let connectors = state.connectors();
-        let connectors = connectors.filter(|p| workspace.is_none_or(|w| *w == p.workspace));
-        let connectors = connectors.map(|p| ((p.created_at.0, p.id.0), Arc::clone(p)));
-        let (items, next) = by_age(connectors, page);
-        Ok(List { items, next, state })
-    }
-
-    pub(super) async fn find_connector(
+    pub(crate) async fn find_connector(
         &self,
         workspace: &Workspace,
         name: &Name,
@@ -169,7 +78,7 @@ impl Operations {
     }
 
     /// Finds a connector for its client or backend, or for an operator with `role`.
-    async fn permitted_connector(
+    pub(crate) async fn permitted_connector(
         &self,
         call: &Call,
         named: &ConnectorName,
@@ -214,26 +123,27 @@ pub(crate) struct ConnectorName {
     pub(crate) name: Name,
 }
 
-fn connector_named(state: &State, workspace: &Workspace, name: &Name) -> Option<Arc<Provider>> {
+pub(crate) fn connector_named(
+    state: &State,
+    workspace: &Workspace,
+    name: &Name,
+) -> Option<Arc<Provider>> {
     let found = state.provider_named(workspace, name);
     found.filter(|found| found.is_connector()).cloned()
 }
 
-fn settings_of(connector: &Provider) -> Result<&Connector, Error> {
+pub(crate) fn settings_of(connector: &Provider) -> Result<&Connector, Error> {
     let settings = connector.connector.as_deref();
     settings.ok_or_else(|| error::not_found(Kind::Connector, &connector.name))
 }
 
 /// Whether an unexpired sandbox, a route or a client refers to this provider.
-fn is_used(state: &State, id: ProviderId) -> bool {
+pub(crate) fn is_used(state: &State, id: ProviderId) -> bool {
     let mut named = state
         .clients
         .values()
         .flat_map(|c| c.config.named_providers());
-    state
-        .sandboxes
-        .values()
-        .any(|s| !s.is_suspended && s.providers.contains(&id))
+    state.sandboxes_with(id).any(|s| !s.is_suspended)
         || state.routes.values().any(|route| route.provider == id)
         || named.any(|provider| provider == id)
 }

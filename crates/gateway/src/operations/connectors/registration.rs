@@ -35,7 +35,7 @@ const INSPECTED_CONNECTIONS_MAX: usize = 1_000;
 impl Operations {
     /// Returns the connector, with a new client if the issuer has deleted the one that Evermint
     /// registered.
-    pub(super) async fn with_registered_client(
+    pub(crate) async fn with_registered_client(
         &self,
         call: &Call,
         permit: &Permit,

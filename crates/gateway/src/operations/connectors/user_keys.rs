@@ -4,8 +4,6 @@
 //! machine refuses a route with a URL of its own. While the connector has connections, neither of
 //! the two may change where a key goes.
 
-use std::sync::Arc;
-
 use evermint_core::command::{Answer, ApplyPlan, Command, Refusal, SetUserKey, UpdateConnector};
 use evermint_core::connector::UserId;
 use evermint_core::destinations::{Destinations, ProviderDestinations, Refreshes, server_setting};
@@ -21,51 +19,16 @@ use evermint_proto::reason::Reason;
 use evermint_seal::Context;
 use uuid::Uuid;
 
-use super::ConnectorName;
 use super::connections::credential_of;
-use crate::auth::caller::{Call, Permit};
-use crate::auth::roles::Role;
+use crate::auth::caller::Permit;
 use crate::error::{self, Error};
-use crate::operations::{Operations, Written};
+use crate::operations::Operations;
 
 /// How often a command is proposed while other calls change what it is based on.
-const ATTEMPTS_MAX: usize = 8;
+pub(crate) const ATTEMPTS_MAX: usize = 8;
 
 impl Operations {
-    /// Stores a user's key. The result is the connection, unless it has been deleted again.
-    pub(crate) async fn set_user_key(
-        &self,
-        call: &Call,
-        named: &ConnectorName,
-        user: &UserId,
-        key: &Secret,
-    ) -> Result<Written<Option<Arc<Provider>>>, Error> {
-        let (permit, connector) = self.permitted_connector(call, named, Role::Editor).await?;
-
-        // The first attempt saves a round trip to the leader. It is refused if this replica is
-        // wrong about the user's connection.
-        let mut attempts = 1;
-        loop {
-            let command = self.set_key_command(&connector, user, key)?;
-            match self.propose(&permit, command).await {
-                Ok(written) => {
-                    return Ok(
-                        written.map(|_, state| state.connection(connector.id, user).cloned())
-                    );
-                }
-                Err(error)
-                    if matches!(error.reason, Reason::AlreadyExists | Reason::NotFound)
-                        && attempts < ATTEMPTS_MAX =>
-                {
-                    attempts += 1;
-                    self.replica.catch_up().await?;
-                }
-                Err(error) => return Err(error),
-            }
-        }
-    }
-
-    fn set_key_command(
+    pub(crate) fn set_key_command(
         &self,
         connector: &Provider,
         user: &UserId,
@@ -222,7 +185,7 @@ impl Server {
             && apis.all(|(url, fallback)| is_named(url) && is_named(fallback))
     }
 
-    fn new(
+    pub(crate) fn new(
         state: &State,
         catalog: &Catalog,
         profile: Option<&Profile>,

@@ -5,18 +5,13 @@
 //! and passes the code on. In a *hosted* login, the cluster receives it: the operator gets a link,
 //! and later confirms the result.
 
-use std::collections::BTreeMap;
-use std::time::Duration;
-
 use evermint_core::command::{Command, DeleteProvider};
 use evermint_core::id::{Name, Workspace};
 use evermint_core::secret::Secret;
 use evermint_core::spent::REFRESH_TOKEN;
 use evermint_proto::reason::Reason;
-use url::Url;
 
-use super::address::{is_loopback, without_query};
-use super::steps::{Link, Target, invalid, login_end};
+use super::steps::{Target, invalid, login_end};
 use crate::auth::caller::Call;
 use crate::auth::roles::Role;
 use crate::error::{self, Error};
@@ -25,18 +20,10 @@ use crate::operations::plan::Planned;
 use crate::operations::plan::change::{Mode, PlainValue, ProviderChange, SecretSource, Subject};
 use crate::operations::{Operations, Written};
 
-/// Where the login of an operator ends.
-pub(crate) struct ReturnTo {
-    pub(crate) url: Url,
-    /// Whether the address is that of this process's console, which need not be listed in the
-    /// settings.
-    pub(crate) is_own: bool,
-}
-
 impl Operations {
     /// Validates or completes a local login, which is one whose redirect the caller receives
     /// itself.
-    pub(crate) async fn log_in(
+    pub(crate) async fn log_in_locally(
         &self,
         call: &Call,
         subject: &Subject,
@@ -58,46 +45,9 @@ impl Operations {
         self.change(call, subject, change, verification).await
     }
 
-    /// Creates a link. `encoded` is the request of `change`, which the login keeps until its end.
-    pub(crate) async fn create_provider_link(
-        &self,
-        call: &Call,
-        (subject, change): (Subject, ProviderChange),
-        encoded: Vec<u8>,
-        return_to: Option<ReturnTo>,
-        ttl: Option<Duration>,
-    ) -> Result<Link, Error> {
-        let permit = call.require(Role::Maintainer, &subject.workspace)?;
-        if let Some(ReturnTo { url, is_own: false }) = &return_to {
-            let mut listed = self
-                .login
-                .return_to
-                .iter()
-                .filter_map(|text| Url::parse(text).ok());
-            if !is_loopback(url)
-                && !listed.any(|allowed| without_query(&allowed) == without_query(url))
-            {
-                let problem = "must be on loopback, or one of the replica's login.return_to";
-                return Err(error::invalid_field("return_to", problem));
-            }
-        }
-
-        self.replica.catch_up().await?;
-        let login = self.plan(call, &subject, &change)?;
-        let target = Target::Provider {
-            id: (!login.is_new).then_some(login.provider.id),
-            operator: call.caller.to_string(),
-            request: encoded,
-        };
-        let mut pending = self.pending(&login, target, BTreeMap::new())?;
-        pending.return_to = return_to.map(|to| to.url.into());
-        self.store_link(&permit, &login.provider, &pending, ttl)
-            .await
-    }
-
     /// Completes a hosted login. `decode` parses the stored request that created its link. The flag
     /// in the result is set if the issuer has not answered yet.
-    pub(crate) async fn confirm_provider_link(
+    pub(crate) async fn complete_hosted_login(
         &self,
         call: &Call,
         workspace: &Workspace,

@@ -54,12 +54,15 @@ impl Planner<'_> {
                 continue;
             }
 
-            let sandboxes = self.state.sandboxes.values().filter(|sandbox| {
-                sandbox
-                    .attachment(child.id.provider)
-                    .narrowed
-                    .is_some_and(|used| used.key == child.id.key)
-            });
+            let sandboxes = self
+                .state
+                .sandboxes_with(child.id.provider)
+                .filter(|sandbox| {
+                    sandbox
+                        .attachment(child.id.provider)
+                        .narrowed
+                        .is_some_and(|used| used.key == child.id.key)
+                });
             users.extend(sandboxes.map(|sandbox| format!("sandbox {}", sandbox.name)));
             let clients = self
                 .state

@@ -8,8 +8,6 @@ use Strategy::{
     GoogleServiceAccountJwt, IbmIamApikey, OAuth2ClientCredentials, OAuth2JwtBearer,
     OAuth2RefreshToken,
 };
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use evermint_core::field::FieldError;
 use evermint_core::id::ProfileId;
 use evermint_core::profile::catalog::Catalog;
@@ -18,6 +16,7 @@ use evermint_core::profile::{MaterialSpec, Profile, RefreshSpec};
 use evermint_core::strategy::Strategy;
 use evermint_core::suggest;
 use evermint_core::suggestion::Suggestion;
+use evermint_files::{certificates, certificates_pem};
 use serde::Deserialize;
 use zeroize::Zeroizing;
 
@@ -232,15 +231,9 @@ fn is_private_key(text: &str) -> bool {
 /// object or PEM in base64, as CI systems store them.
 pub(crate) fn plain_text(value: &str) -> Zeroizing<String> {
     let text = value.trim_start_matches('\u{feff}');
-    // How `-----`, `{` with a following quote or white space, and a byte order mark begin in
-    // base64.
-    let is_encoded = ["LS0tLS1", "eyI", "eyJ", "eyA", "ewo", "ew0", "77u/"]
-        .iter()
-        .any(|start| text.trim_start().starts_with(start));
-    if is_encoded && !text.contains('.') {
-        let compact: Zeroizing<String> = Zeroizing::new(text.split_whitespace().collect());
-        let decoded = STANDARD.decode(compact.as_bytes()).map(Zeroizing::new);
-        if let Some(decoded) = decoded.as_ref().ok().and_then(|d| str::from_utf8(d).ok()) {
+    if !text.contains('.') {
+        let decoded = evermint_files::decode_base64(text);
+        if let Some(decoded) = decoded.as_ref().and_then(|d| str::from_utf8(d).ok()) {
             let decoded = decoded.trim_start_matches('\u{feff}').trim();
             if is_json_object(decoded) || decoded.starts_with("-----BEGIN ") {
                 return Zeroizing::new(decoded.to_owned());
@@ -277,9 +270,8 @@ pub(crate) fn public_text(field: &str, value: String) -> Result<String, FieldErr
         Some(found) => found,
     };
 
-    let certificates = certificates(&plain_text(&value));
-    if !certificates.is_empty() {
-        return Ok(certificates);
+    if let Ok(found) = certificates(plain_text(&value).as_bytes()) {
+        return Ok(certificates_pem(&found));
     }
 
     let problem = format!(
@@ -290,19 +282,6 @@ pub(crate) fn public_text(field: &str, value: String) -> Result<String, FieldErr
         is_misplaced_secret: true,
         ..FieldError::new(field, problem)
     })
-}
-
-/// Returns the certificates in a PEM text, without anything else.
-fn certificates(text: &str) -> String {
-    const BEGIN: &str = "-----BEGIN CERTIFICATE-----";
-    const END: &str = "-----END CERTIFICATE-----";
-    // Values from environment files may contain `\n` instead of line breaks.
-    let text = Zeroizing::new(text.replace("\\n", "\n"));
-    let blocks = text.split(BEGIN).skip(1);
-    blocks
-        .filter_map(|block| block.split_once(END))
-        .map(|(body, _)| format!("{BEGIN}{body}{END}\n"))
-        .collect()
 }
 
 /// Whether a text is a number such as `4.47597e+06`: Helm, YAML and spreadsheets convert long ids
@@ -319,6 +298,9 @@ fn is_rounded(text: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use base64::Engine as _;
+    use base64::engine::general_purpose::STANDARD;
+
     use super::*;
 
     const KEY: &str = "-----BEGIN PRIVATE KEY-----\nhunter2\n-----END PRIVATE KEY-----\n";

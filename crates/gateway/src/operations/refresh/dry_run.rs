@@ -7,14 +7,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use evermint_core::client_secrets;
 use evermint_core::credential::{Credential, Refresh};
-use evermint_core::id::{CredentialId, TicketId};
+use evermint_core::id::TicketId;
 use evermint_core::mint::{Failure, MintDeadline, MintOrder, Minted, Probed};
 use evermint_core::secret::{Sealed, Secret};
 use evermint_core::strategy::Strategy;
-use evermint_core::suggest;
 use evermint_core::suggestion::name_credential;
+use evermint_core::time::millis;
+use evermint_core::{client_secrets, suggest};
+use evermint_proto::v1;
+use evermint_proto::v1::test_step::Outcome;
 use evermint_seal::Context;
 use tokio::time::Instant;
 use uuid::Uuid;
@@ -28,39 +30,9 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(20);
 /// Longest time limit.
 const TIMEOUT_MAX: Duration = Duration::from_secs(60);
 
-/// The result of a dry run.
+/// The result of a dry run, while it is collected.
 #[derive(Default)]
-pub(crate) struct DryRun {
-    pub(crate) credential: Option<CredentialId>,
-    pub(crate) strategy: Option<Strategy>,
-    pub(crate) steps: Vec<DryRunStep>,
-    /// The token that the issuer returned, if a mint was tried. Its values are dropped.
-    pub(crate) minted: Option<MintSummary>,
-    /// The description of the request, if only that was requested.
-    pub(crate) request: String,
-}
-
-/// One check of a dry run, with its outcome.
-pub(crate) struct DryRunStep {
-    pub(crate) name: &'static str,
-    pub(crate) outcome: DryRunOutcome,
-    pub(crate) detail: String,
-    pub(crate) remedy: String,
-}
-
-/// The outcome of a step.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum DryRunOutcome {
-    Passed,
-    Failed,
-    Skipped,
-}
-
-/// What a dry run reports about the token that it got.
-pub(crate) struct MintSummary {
-    pub(crate) lifetime: Option<Duration>,
-    pub(crate) scopes: Vec<String>,
-}
+struct DryRun(v1::TestCredentialResponse);
 
 /// A time limit as a mint deadline.
 pub(crate) struct DryRunDeadline(pub(crate) Instant);
@@ -79,28 +51,28 @@ impl DryRun {
     fn step(
         &mut self,
         name: &'static str,
-        outcome: DryRunOutcome,
+        outcome: Outcome,
         detail: impl Into<String>,
         remedy: &str,
     ) {
-        self.steps.push(DryRunStep {
-            name,
-            outcome,
+        self.0.steps.push(v1::TestStep {
+            name: name.to_owned(),
+            outcome: outcome.into(),
             detail: detail.into(),
             remedy: remedy.to_owned(),
         });
     }
 
     fn passed(&mut self, name: &'static str, detail: impl Into<String>) {
-        self.step(name, DryRunOutcome::Passed, detail, "");
+        self.step(name, Outcome::Passed, detail, "");
     }
 
     fn skipped(&mut self, name: &'static str, detail: impl Into<String>) {
-        self.step(name, DryRunOutcome::Skipped, detail, "");
+        self.step(name, Outcome::Skipped, detail, "");
     }
 
     fn failed(&mut self, name: &'static str, failure: &Failure) {
-        self.step(name, DryRunOutcome::Failed, &failure.cause, &failure.remedy);
+        self.step(name, Outcome::Failed, &failure.cause, &failure.remedy);
     }
 
     /// Adds the steps for the connection to the endpoint and for the mint.
@@ -124,7 +96,7 @@ impl DryRun {
             ),
             None => self.step(
                 "mint",
-                DryRunOutcome::Skipped,
+                Outcome::Skipped,
                 format!("{strategy} consumes its material, so a dry run never sends it"),
                 "`evermint provider refresh rotate` tests a real mint",
             ),
@@ -133,8 +105,8 @@ impl DryRun {
 
     fn minted(&mut self, minted: Minted) {
         self.passed("mint", "the issuer returned a token, which was discarded");
-        self.minted = Some(MintSummary {
-            lifetime: minted.lifetime,
+        self.0.mint = Some(v1::TestMint {
+            lifetime_ms: minted.lifetime.map(millis),
             scopes: minted.scopes.unwrap_or_default(),
         });
     }
@@ -147,7 +119,7 @@ impl Operations {
         credential: &Credential,
         timeout: Option<Duration>,
         explain: bool,
-    ) -> Result<DryRun, Error> {
+    ) -> Result<v1::TestCredentialResponse, Error> {
         self.replica.check_staleness()?;
         let until =
             Instant::now() + timeout.map_or(DEFAULT_TIMEOUT, |timeout| timeout.min(TIMEOUT_MAX));
@@ -159,13 +131,10 @@ impl Operations {
         let provider = self.state().providers.get(&credential.id.provider).cloned();
         let provider = provider.as_ref().map_or("PROVIDER", |p| p.name.as_str());
 
-        let mut run = DryRun {
-            credential: Some(credential.id.clone()),
-            ..DryRun::default()
-        };
+        let mut run = DryRun::default();
         match &credential.refresh {
             Some(refresh) => {
-                run.strategy = Some(refresh.config.strategy);
+                run.0.strategy = refresh.config.strategy.to_string();
                 tokio::select! {
                     tried = self.try_refresh(credential, refresh, until, explain, &mut run) => tried?,
                     () = self.shutdown.cancelled() => return Err(error::shutting_down()),
@@ -174,7 +143,7 @@ impl Operations {
             None => self.try_value(provider, credential, &mut run)?,
         }
         self.hide_current_key(credential, &mut run);
-        for step in &mut run.steps {
+        for step in &mut run.0.steps {
             step.remedy = name_credential(
                 &step.remedy,
                 credential.workspace.as_str(),
@@ -182,9 +151,9 @@ impl Operations {
                 credential.id.key.as_str(),
             );
         }
-        let outcomes: Vec<_> = run.steps.iter().map(|s| (s.name, s.outcome)).collect();
+        let outcomes: Vec<_> = run.0.steps.iter().map(|s| (&s.name, s.outcome())).collect();
         tracing::info!({ names::CREDENTIAL } = %credential.id, ?outcomes, "dry run");
-        Ok(run)
+        Ok(run.0)
     }
 
     /// Hides the stored key in the errors of its command. The minter does not know that key.
@@ -196,7 +165,7 @@ impl Operations {
             && let Ok(key) = self.keyring().open(&Context::value(id, &id.key), sealed)
             && let Some(key) = key.expose_str()
         {
-            for step in &mut run.steps {
+            for step in &mut run.0.steps {
                 step.detail = step.detail.replace(key, "[redacted]");
             }
         }
@@ -219,7 +188,7 @@ impl Operations {
 
         let Some(value) = &credential.value else {
             let remedy = &format!("set one with {update}");
-            run.step(STEP, DryRunOutcome::Failed, "there is no value", remedy);
+            run.step(STEP, Outcome::Failed, "there is no value", remedy);
             return Ok(());
         };
         if value.is_expired(self.replica.now()) {
@@ -228,7 +197,7 @@ impl Operations {
                 provider,
                 credential.id.key.as_str(),
             );
-            run.step(STEP, DryRunOutcome::Failed, "the value has expired", remedy);
+            run.step(STEP, Outcome::Failed, "the value has expired", remedy);
             return Ok(());
         }
 
@@ -237,7 +206,7 @@ impl Operations {
             if let Err(problem) = self.try_open(&context, sealed)? {
                 run.step(
                     STEP,
-                    DryRunOutcome::Failed,
+                    Outcome::Failed,
                     problem.to_string(),
                     "set the value again",
                 );
@@ -274,7 +243,7 @@ impl Operations {
             let remedy = "configure the refresh again";
             run.step(
                 "configuration",
-                DryRunOutcome::Failed,
+                Outcome::Failed,
                 problem.to_string(),
                 remedy,
             );
@@ -294,7 +263,7 @@ impl Operations {
         };
         if explain {
             match self.ports.prober.explain(order).await {
-                Ok(request) => run.request = request,
+                Ok(request) => run.0.request = request,
                 Err(failure) => run.failed("request", &failure),
             }
             return Ok(());
@@ -318,12 +287,7 @@ impl Operations {
                 Ok(secret) => secrets.insert(name.clone(), secret),
                 Err(problem) => {
                     let remedy = "configure the refresh again, with this material";
-                    run.step(
-                        "material",
-                        DryRunOutcome::Failed,
-                        problem.to_string(),
-                        remedy,
-                    );
+                    run.step("material", Outcome::Failed, problem.to_string(), remedy);
                     return Ok(None);
                 }
             };

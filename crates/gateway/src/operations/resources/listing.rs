@@ -1,7 +1,6 @@
 //! Lists the stored objects of the kinds that `evermint apply` can declare in files.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use evermint_core::client::OAuthClient;
 use evermint_core::id::Workspace;
@@ -11,9 +10,6 @@ use evermint_core::record::Key;
 use evermint_core::state::State;
 use evermint_core::webhook::Webhook;
 
-use crate::auth::caller::Call;
-use crate::auth::roles::{Role, RoleTarget};
-use crate::error::Error;
 use crate::limits::quotas;
 use crate::operations::Operations;
 
@@ -101,18 +97,5 @@ impl Operations {
         let free = quotas::free(&self.quotas, &self.state(), workspace);
         free.map(|(kind, count)| (kind.to_owned(), count.try_into().unwrap_or(u32::MAX)))
             .into()
-    }
-
-    /// The newest state, for a caller who may list a workspace, or with `None` all.
-    pub(crate) fn state_to_list(
-        &self,
-        call: &Call,
-        workspace: Option<&Workspace>,
-    ) -> Result<Arc<State>, Error> {
-        call.require(
-            Role::Reader,
-            workspace.map_or(RoleTarget::Everywhere, RoleTarget::from),
-        )?;
-        Ok(self.state())
     }
 }

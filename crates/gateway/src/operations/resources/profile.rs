@@ -7,6 +7,7 @@ use evermint_core::field::FieldError;
 use evermint_core::profile::{Profile, Scope};
 use evermint_profiles::Severity;
 use evermint_profiles::yaml::{self, YamlNode, YamlValue};
+use evermint_proto::v1::ProfileText;
 use serde_json::{Map, Value};
 
 use super::Stored;
@@ -17,7 +18,7 @@ use crate::error::{self, Error};
 use crate::operations::Operations;
 use crate::operations::destinations::ReplacedKeys;
 use crate::operations::plan::diff::Diff;
-use crate::operations::profiles::{ProfileFinding, ProfileText};
+use crate::operations::profiles::ProfileFinding;
 
 impl Operations {
     /// Imports or replaces a profile, and returns whether it is new, with the differences. A
@@ -91,7 +92,7 @@ impl Operations {
         // Import a new profile. A stored one is updated if it differs, and then joins the set if it
         // is not in it yet.
         let Some(stored) = stored else {
-            let imported = self.import_profiles(call, scope, &texts, replaced).await?;
+            let imported = self.store_profiles(call, scope, &texts, replaced).await?;
             imported.written.ok_or_else(|| invalid(imported.findings))?;
             return Ok((true, changes));
         };
@@ -104,7 +105,7 @@ impl Operations {
                 changes.add("text", "(one order)", "(another order)");
             }
             let updated = self
-                .update_profile(call, scope.clone(), &texts, None, replaced)
+                .replace_profile(call, scope.clone(), &texts, None, replaced)
                 .await?;
             updated.written.ok_or_else(|| invalid(updated.findings))?;
         }

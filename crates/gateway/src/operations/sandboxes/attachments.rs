@@ -63,7 +63,7 @@ impl Operations {
     ///
     /// If the issuer refuses that mint, the change is rolled back, unless that would give the
     /// sandbox the unrestricted token again (guarantee G17 in `docs/internals/invariants.md`).
-    pub(crate) async fn set_attachment(
+    pub(crate) async fn attach_on_terms(
         &self,
         call: &Call,
         pair: &Pair,

@@ -7,19 +7,18 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use evermint_core::connector::UserId;
 use evermint_core::connector::problems::Summary;
 use evermint_core::credential::{Refresh, Verdict};
-use evermint_core::material_expiry;
 use evermint_core::profile::login::setting;
 use evermint_core::provider::Provider;
-use evermint_core::refused_key;
 use evermint_core::spent::REFRESH_TOKEN;
 use evermint_core::state::State;
-use evermint_core::suggest;
 use evermint_core::suggestion::name_credential;
 use evermint_core::time::{CalendarMs, UnixMs};
+use evermint_core::{material_expiry, refused_key, suggest};
 use evermint_proto::v1;
 
-use crate::api::grpc::{Services, encode};
+use crate::api::grpc::encode;
 use crate::bundle::encode::verdict;
+use crate::operations::Operations;
 use crate::operations::connectors::tenants::tenancy;
 
 /// How the users of a connector log in.
@@ -30,7 +29,7 @@ struct Login {
     tenant_settings: Vec<v1::TenantSetting>,
 }
 
-impl Services {
+impl Operations {
     /// Encodes connectors with the counts of their connections.
     pub(super) fn connectors(&self, state: &State, all: &[Arc<Provider>]) -> Vec<v1::Connector> {
         let encode = self.connector_encoder(state);
@@ -55,10 +54,9 @@ impl Services {
     /// The login settings of a connector: those of its profile, unless the connector overrides
     /// them.
     fn login_settings(&self, state: &State, connector: &Provider) -> Login {
-        let found =
-            self.operations
-                .catalog()
-                .for_type(state, &connector.workspace, &connector.kind);
+        let found = self
+            .catalog()
+            .for_type(state, &connector.workspace, &connector.kind);
         let login = found.and_then(|found| {
             let profile = found.profile();
             let template = state.sole_credential(connector)?;
@@ -123,7 +121,7 @@ impl Services {
         let redirect_uri = if provider.takes_user_keys() {
             None
         } else {
-            self.operations.redirect_uri()
+            self.redirect_uri()
         };
 
         Some(v1::Connector {
@@ -160,7 +158,7 @@ impl Services {
         let connection = provider.connection.as_ref()?;
         let credential = state.sole_credential(provider)?;
         let refresh = credential.refresh.as_ref()?;
-        let now = self.operations.replica.now();
+        let now = self.replica.now();
         let login_end = material_expiry::deadlines(refresh).remove(REFRESH_TOKEN);
         let account = refresh
             .granted

@@ -1,75 +1,106 @@
 //! The gRPC service `evermint.v1.Logins`, with which an operator logs in to an issuer to give a
 //! provider its grant.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use evermint_core::provider::limit;
 use evermint_proto::v1;
-use evermint_proto::v1::logins_server::Logins;
 use prost::Message as _;
-use tonic::{Request, Response, Status};
+use url::Url;
 
 use super::decode;
+use crate::api::grpc::named;
 use crate::api::grpc::providers::values;
 use crate::api::grpc::refreshes::refresh_request;
-use crate::api::grpc::{Services, named, split_request};
-use crate::api::local::InProcess;
+use crate::auth::caller::Call;
 use crate::auth::roles::{Role, RoleTarget};
 use crate::error::{self, Error};
-use crate::operations::login::address::{any_web_address, web_address};
-use crate::operations::login::provider::ReturnTo;
+use crate::operations::Operations;
+use crate::operations::login::address::{any_web_address, is_loopback, web_address, without_query};
+use crate::operations::login::steps::Target;
 use crate::operations::plan::change::{Mode, ProviderChange, Subject};
 use crate::validate::RequestValidator;
 
-#[tonic::async_trait]
-impl Logins for Services {
-    async fn get_login_settings(
+impl Operations {
+    pub(crate) async fn get_login_settings(
         &self,
-        request: Request<v1::GetLoginSettingsRequest>,
-    ) -> Result<Response<v1::GetLoginSettingsResponse>, Status> {
-        let (call, _) = split_request(request)?;
+        call: &Call,
+        _: v1::GetLoginSettingsRequest,
+    ) -> Result<v1::GetLoginSettingsResponse, Error> {
         call.require(Role::Reader, RoleTarget::Anywhere)?;
-        Ok(Response::new(v1::GetLoginSettingsResponse {
-            redirect_uri: self.operations.redirect_uri().unwrap_or_default(),
-        }))
+        Ok(v1::GetLoginSettingsResponse {
+            redirect_uri: self.redirect_uri().unwrap_or_default(),
+        })
     }
 
-    async fn create_provider_link(
+    /// The login keeps the request until its end. The address of this process's console need not be
+    /// listed in the settings.
+    pub(crate) async fn create_provider_link(
         &self,
-        request: Request<v1::CreateProviderLinkRequest>,
-    ) -> Result<Response<v1::CreateProviderLinkResponse>, Status> {
-        let is_own = request.extensions().get::<InProcess>().is_some();
-        let (call, request) = split_request(request)?;
+        call: &Call,
+        request: v1::CreateProviderLinkRequest,
+        is_console: bool,
+    ) -> Result<v1::CreateProviderLinkResponse, Error> {
         let mut fields = RequestValidator::default();
-        let parse = if is_own { any_web_address } else { web_address };
+        let parse = if is_console {
+            any_web_address
+        } else {
+            web_address
+        };
         let return_to = decode::return_to(&mut fields, &request.return_to, parse);
-        let return_to = return_to.map(|url| ReturnTo { url, is_own });
+
         let ttl = decode::ttl(&mut fields, request.ttl_ms);
         let encoded = request.encode_to_vec();
-        let asked = provider_login(fields, request)?;
-        let link = self
-            .operations
-            .create_provider_link(&call, asked, encoded, return_to, ttl);
-        let link = link.await?;
+        let (subject, change) = provider_login(fields, request)?;
 
-        Ok(Response::new(v1::CreateProviderLinkResponse {
+        let permit = call.require(Role::Maintainer, &subject.workspace)?;
+        if let Some(url) = &return_to
+            && !is_console
+        {
+            let mut listed = self
+                .login
+                .return_to
+                .iter()
+                .filter_map(|text| Url::parse(text).ok());
+            if !is_loopback(url)
+                && !listed.any(|allowed| without_query(&allowed) == without_query(url))
+            {
+                let problem = "must be on loopback, or one of the replica's login.return_to";
+                return Err(error::invalid_field("return_to", problem));
+            }
+        }
+
+        self.replica.catch_up().await?;
+        let login = self.plan(call, &subject, &change)?;
+        let target = Target::Provider {
+            id: (!login.is_new).then_some(login.provider.id),
+            operator: call.caller.to_string(),
+            request: encoded,
+        };
+        let mut pending = self.pending(&login, target, BTreeMap::new())?;
+        pending.return_to = return_to.map(Into::into);
+        let link = self
+            .store_link(&permit, &login.provider, &pending, ttl)
+            .await?;
+        Ok(v1::CreateProviderLinkResponse {
             url: link.url,
             expires_at_ms: link.expires_at.0,
             redirect_uri: link.redirect_uri,
-        }))
+        })
     }
 
-    async fn confirm_provider_link(
-        &self,
-        request: Request<v1::ConfirmProviderLinkRequest>,
-    ) -> Result<Response<v1::ConfirmProviderLinkResponse>, Status> {
-        let (call, request) = split_request(request)?;
+    pub(crate) async fn confirm_provider_link(
+        self: &Arc<Self>,
+        call: &Call,
+        request: v1::ConfirmProviderLinkRequest,
+    ) -> Result<v1::ConfirmProviderLinkResponse, Error> {
         let (workspace, name) = named(&request.workspace, "provider", &request.provider)?;
-        let operations = Arc::clone(&self.operations);
+        let (operations, call) = (Arc::clone(self), call.clone());
         let written = uninterrupted(async move {
             let text = &request.confirmation;
             operations
-                .confirm_provider_link(&call, &workspace, &name, text, stored_request)
+                .complete_hosted_login(&call, &workspace, &name, text, stored_request)
                 .await
         });
         let written = written.await?;
@@ -77,20 +108,20 @@ impl Logins for Services {
         let written = written.map(|(planned, _), _| planned);
         let (provider, mut refreshes) = self.encode_changed(&written);
 
-        Ok(Response::new(v1::ConfirmProviderLinkResponse {
+        Ok(v1::ConfirmProviderLinkResponse {
             provider,
             position: written.position.0,
             status: refreshes.pop(),
             pending,
             created: written.result.is_new,
-        }))
+        })
     }
 
-    async fn log_in(
-        &self,
-        request: Request<v1::LogInRequest>,
-    ) -> Result<Response<v1::LogInResponse>, Status> {
-        let (call, request) = split_request(request)?;
+    pub(crate) async fn log_in(
+        self: &Arc<Self>,
+        call: &Call,
+        request: v1::LogInRequest,
+    ) -> Result<v1::LogInResponse, Error> {
         let mut login = request.login.unwrap_or_default();
         (login.workspace, login.provider) = (request.workspace, request.provider);
         let (subject, mut change) = provider_login(RequestValidator::default(), login)?;
@@ -98,14 +129,15 @@ impl Logins for Services {
         if !request.dry_run {
             change.mode = Mode::Login;
         }
-        let operations = Arc::clone(&self.operations);
+        let (operations, call) = (Arc::clone(self), call.clone());
         let written =
-            uninterrupted(async move { operations.log_in(&call, &subject, change).await }).await?;
+            uninterrupted(async move { operations.log_in_locally(&call, &subject, change).await })
+                .await?;
         let (provider, refreshes) = self.encode_changed(&written);
         let planned = &written.result;
         let refresh = written.result.login_refresh()?;
 
-        Ok(Response::new(v1::LogInResponse {
+        Ok(v1::LogInResponse {
             page: planned.login.page.clone(),
             token_url: refresh.plan.config.token_url.clone(),
             scopes: planned.login.scopes.clone(),
@@ -115,7 +147,7 @@ impl Logins for Services {
             provider,
             position: written.position.0,
             refreshes,
-        }))
+        })
     }
 }
 

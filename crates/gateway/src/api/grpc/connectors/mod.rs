@@ -1,133 +1,155 @@
 //! The gRPC service `evermint.v1.Connectors`: connectors, the links with which their users log in,
 //! and the resulting connections.
 
+mod connections;
 mod decode;
 mod encode;
 mod logins;
 pub(super) mod settings;
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use evermint_core::connector::BATCH_MAX;
-use evermint_core::provider::{Provider, limit};
+use evermint_core::command::{Command, DeleteProvider, Kind};
+use evermint_core::provider::limit;
 use evermint_core::state::State;
+use evermint_core::suggest;
 use evermint_proto::v1;
-use evermint_proto::v1::connectors_server::Connectors;
-use evermint_proto::v1::rotate_credential_response::Outcome;
-use tonic::{Request, Response, Status};
 
-use super::{Services, named, page, split_request};
-use crate::auth::caller::Call;
-use crate::error::Error;
+use super::{named, page};
+use crate::auth::caller::{Call, Caller};
+use crate::auth::roles::Role;
+use crate::error::{self, Error};
+use crate::operations::Operations;
 use crate::operations::commit::{Probe, Verification, Wait};
-use crate::operations::connectors::ConnectionPolicy;
+use crate::operations::connectors::connections::require_logins;
 use crate::operations::connectors::links::LinkRequest;
-use crate::operations::login::address::web_address;
-use crate::operations::page::PageRequest;
+use crate::operations::connectors::{connector_named, is_used, settings_of};
+use crate::operations::login::address::{web_address, without_query};
+use crate::operations::objects::missing;
+use crate::operations::page::{List, by_age};
 use crate::operations::plan::change::{ProviderChange, Subject};
-use crate::operations::refresh::refreshes::RotationOutcome;
 use crate::validate::RequestValidator;
 
-#[tonic::async_trait]
-impl Connectors for Services {
-    async fn create_connector(
+impl Operations {
+    pub(crate) async fn create_connector(
         &self,
-        request: Request<v1::CreateConnectorRequest>,
-    ) -> Result<Response<v1::CreateConnectorResponse>, Status> {
-        let (call, request) = split_request(request)?;
+        call: &Call,
+        request: v1::CreateConnectorRequest,
+    ) -> Result<v1::CreateConnectorResponse, Error> {
         let (subject, change) = settings::new_connector(request)?;
         let v1::UpdateConnectorResponse {
             connector,
             position,
             warnings,
             ..
-        } = self.change_connector(&call, &subject, change).await?;
-        Ok(Response::new(v1::CreateConnectorResponse {
+        } = self.change_connector(call, &subject, change).await?;
+        Ok(v1::CreateConnectorResponse {
             connector,
             position,
             warnings,
-        }))
+        })
     }
 
-    async fn get_connector(
+    pub(crate) async fn get_connector(
         &self,
-        request: Request<v1::GetConnectorRequest>,
-    ) -> Result<Response<v1::GetConnectorResponse>, Status> {
-        let (call, request) = split_request(request)?;
+        call: &Call,
+        request: v1::GetConnectorRequest,
+    ) -> Result<v1::GetConnectorResponse, Error> {
         let (workspace, name) = named(&request.workspace, "name", &request.name)?;
-        let found = self
-            .operations
-            .get_connector(&call, &workspace, &name, request.consistent);
-        let (state, connector) = found.await?;
-        Ok(Response::new(v1::GetConnectorResponse {
+        call.require(Role::Reader, &workspace)?;
+        let mut state = self.replica.read(request.consistent).await?;
+        if connector_named(&state, &workspace, &name).is_none() {
+            self.replica.try_catch_up().await;
+            state = self.state();
+        }
+        let connector = connector_named(&state, &workspace, &name);
+        let connector =
+            connector.ok_or_else(|| missing(&state, Kind::Connector, &workspace, &name))?;
+        Ok(v1::GetConnectorResponse {
             connector: self.connectors(&state, &[connector]).pop(),
             position: state.meta.position.0,
-        }))
+        })
     }
 
-    async fn list_connectors(
+    pub(crate) async fn list_connectors(
         &self,
-        request: Request<v1::ListConnectorsRequest>,
-    ) -> Result<Response<v1::ListConnectorsResponse>, Status> {
-        let (call, request) = split_request(request)?;
+        call: &Call,
+        request: v1::ListConnectorsRequest,
+    ) -> Result<v1::ListConnectorsResponse, Error> {
         let token = &request.page_token;
         let size = request.page_size;
         let (workspace, page) =
             page::request(&request.workspace, request.all_workspaces, token, size)?;
-        let list = self
-            .operations
-            .list_connectors(&call, workspace.as_ref(), page)?;
+
+        let state = self.state_to_list(call, workspace.as_ref())?;
+        let connectors = state.connectors();
+        let connectors = connectors.filter(|p| workspace.iter().all(|w| *w == p.workspace));
+        let connectors = connectors.map(|p| ((p.created_at.0, p.id.0), Arc::clone(p)));
+        let (items, next) = by_age(connectors, page);
+        let list = List { items, next, state };
         let (connectors, next_page_token) =
             page::fill_by_age(&list, self.connector_encoder(&list.state));
-        Ok(Response::new(v1::ListConnectorsResponse {
+        Ok(v1::ListConnectorsResponse {
             connectors,
             next_page_token,
-        }))
+        })
     }
 
-    async fn update_connector(
+    pub(crate) async fn update_connector(
         &self,
-        request: Request<v1::UpdateConnectorRequest>,
-    ) -> Result<Response<v1::UpdateConnectorResponse>, Status> {
-        let (call, request) = split_request(request)?;
+        call: &Call,
+        request: v1::UpdateConnectorRequest,
+    ) -> Result<v1::UpdateConnectorResponse, Error> {
         let (subject, change) = settings::update(request)?;
-        Ok(Response::new(
-            self.change_connector(&call, &subject, change).await?,
-        ))
+        self.change_connector(call, &subject, change).await
     }
 
-    async fn delete_connector(
+    pub(crate) async fn delete_connector(
         &self,
-        request: Request<v1::DeleteConnectorRequest>,
-    ) -> Result<Response<v1::DeleteConnectorResponse>, Status> {
-        let (call, request) = split_request(request)?;
+        call: &Call,
+        request: v1::DeleteConnectorRequest,
+    ) -> Result<v1::DeleteConnectorResponse, Error> {
         let (workspace, name) = named(&request.workspace, "name", &request.name)?;
-        let connections = if request.delete_connections {
-            ConnectionPolicy::Delete {
-                keeps_grants: request.keep_grants,
-            }
-        } else {
-            ConnectionPolicy::Refuse
+        let permit = call.require(Role::Maintainer, &workspace)?;
+        let unfinished = |remaining, state: &State| v1::DeleteConnectorResponse {
+            deleted: false,
+            position: state.meta.position.0,
+            remaining,
         };
-        let written = self
-            .operations
-            .delete_connector(&call, &workspace, &name, connections);
-        let written = written.await?;
-        let (deleted, remaining) = written.result;
 
-        Ok(Response::new(v1::DeleteConnectorResponse {
-            deleted,
+        let state = self.replica.read(true).await?;
+        let Some(connector) = connector_named(&state, &workspace, &name) else {
+            return Ok(unfinished(0, &state));
+        };
+        let id = connector.id;
+
+        // Leave the connections alone while the connector is in use. Its deletion is then refused
+        // below, and the users would have lost their grants for nothing.
+        if request.delete_connections && !is_used(&state, id) {
+            drop(state);
+            self.delete_connections(&permit, id, request.keep_grants)
+                .await?;
+            let state = self.state();
+            let remaining = state.connection_count_of(id);
+            if remaining > 0 {
+                return Ok(unfinished(remaining, &state));
+            }
+        }
+
+        let command = Command::DeleteProvider(DeleteProvider { id });
+        let written = self.propose(&permit, command).await?;
+        Ok(v1::DeleteConnectorResponse {
+            deleted: written.result,
             position: written.position.0,
-            remaining: remaining as u64,
-        }))
+            remaining: 0,
+        })
     }
 
-    async fn create_link(
+    pub(crate) async fn create_link(
         &self,
-        request: Request<v1::CreateLinkRequest>,
-    ) -> Result<Response<v1::CreateLinkResponse>, Status> {
-        let (call, request) = split_request(request)?;
+        call: &Call,
+        request: v1::CreateLinkRequest,
+    ) -> Result<v1::CreateLinkResponse, Error> {
         let mut fields = RequestValidator::default();
         decode::check_scopes(&mut fields, "scopes", &request.scopes);
         fields.map("config", &request.config, limit::CONFIG);
@@ -138,207 +160,82 @@ impl Connectors for Services {
             settings: request.config,
             shows_page: request.show_page,
         };
-        let (connector, user) = decode::user(
+        let (named, user) = decode::user(
             fields,
             &request.workspace,
             &request.connector,
             &request.user,
         )?;
-        let created = self.operations.create_link(&call, &connector, user, link);
-        let (link, return_to_added) = created.await?;
 
-        Ok(Response::new(v1::CreateLinkResponse {
+        // Check the caller first. Then catch up and read the connector again, because a return
+        // address may have been removed a moment ago.
+        self.permitted_connector(call, &named, Role::Editor).await?;
+        self.replica.catch_up().await?;
+        let (permit, connector) = self.permitted_connector(call, &named, Role::Editor).await?;
+        require_logins(&connector)?;
+        let connector =
+            Box::pin(self.with_registered_client(call, &permit, connector, &user)).await?;
+
+        let mut pending = self.pending_user_login(call, &connector, user, &link)?;
+
+        // The return address has to be one that the connector lists. If it lists none yet, an
+        // operator's link adds the first one, but a client's link cannot.
+        let listed = &settings_of(&connector)?.return_to;
+        let is_operator = !matches!(call.caller, Caller::Client(_));
+        let mut is_added = false;
+        pending.return_to = match (link.return_to, listed.as_slice()) {
+            (None, []) => None,
+            (None, [only]) => Some(only.clone()),
+            (Some(url), _) if listed.contains(&without_query(&url)) => Some(url.into()),
+            (Some(url), []) if is_operator => {
+                self.add_first_address(call, &connector, &url).await?;
+                is_added = true;
+                Some(url.into())
+            }
+            (_, listed) => {
+                let problem = format!(
+                    "must be one of the connector's addresses [{}]; {} adds one",
+                    listed.join(", "),
+                    suggest!("connector update {} --return-to URL", connector.name)
+                        .in_workspace(&connector.workspace)
+                );
+                return Err(error::invalid_field("return_to", &problem));
+            }
+        };
+        let link = self
+            .store_link(&permit, &connector, &pending, link.ttl)
+            .await?;
+        Ok(v1::CreateLinkResponse {
             url: link.url,
             expires_at_ms: link.expires_at.0,
             return_to: link.return_to.unwrap_or_default(),
-            return_to_added,
+            return_to_added: is_added,
             position: link.position.0,
-        }))
+        })
     }
 
-    async fn confirm_link(
-        &self,
-        request: Request<v1::ConfirmLinkRequest>,
-    ) -> Result<Response<v1::ConfirmLinkResponse>, Status> {
-        let (call, request) = split_request(request)?;
+    pub(crate) async fn confirm_link(
+        self: &Arc<Self>,
+        call: &Call,
+        request: v1::ConfirmLinkRequest,
+    ) -> Result<v1::ConfirmLinkResponse, Error> {
         let (connector, user) =
             decode::connection(&request.workspace, &request.connector, &request.user)?;
-        let operations = Arc::clone(&self.operations);
+        let (operations, call) = (Arc::clone(self), call.clone());
         let written = logins::uninterrupted(async move {
-            let confirmed = operations.confirm_link(&call, &connector, user, &request.confirmation);
+            let confirmed = operations.connect_user(&call, &connector, user, &request.confirmation);
             confirmed.await
         });
         let written = written.await?;
         let (connection, pending) = written.result;
 
-        Ok(Response::new(v1::ConfirmLinkResponse {
+        Ok(v1::ConfirmLinkResponse {
             connection: connection.and_then(|c| self.connection(&written.state, &c)),
             position: written.position.0,
             pending,
-        }))
+        })
     }
 
-    async fn get_connection(
-        &self,
-        request: Request<v1::GetConnectionRequest>,
-    ) -> Result<Response<v1::GetConnectionResponse>, Status> {
-        let (call, request) = split_request(request)?;
-        let (connector, user) =
-            decode::connection(&request.workspace, &request.connector, &request.user)?;
-        let found = self
-            .operations
-            .get_connection(&call, &connector, &user, request.consistent);
-        let (state, connection) = found.await?;
-
-        let mut encoded = self.connection(&state, &connection);
-        if let Some(encoded) = encoded.as_mut().filter(|encoded| encoded.cause.is_empty())
-            && let Some(credential) = state.credentials_of(&connection).next()
-            && let Some(reason) = self.operations.why_waiting(credential).await
-        {
-            encoded.cause = format!("its mint waits, because {reason}");
-        }
-        Ok(Response::new(v1::GetConnectionResponse {
-            connection: encoded,
-            position: state.meta.position.0,
-        }))
-    }
-
-    async fn list_connections(
-        &self,
-        request: Request<v1::ListConnectionsRequest>,
-    ) -> Result<Response<v1::ListConnectionsResponse>, Status> {
-        let (call, request) = split_request(request)?;
-        let mut fields = RequestValidator::default();
-        let connector = decode::connector(&mut fields, &request.workspace, &request.connector);
-        let after = decode::page_token(&mut fields, &request.page_token);
-        let connector = fields.finish(|| connector)?;
-
-        let now = self.operations.replica.now();
-        let wanted = |state: &State, connection: &Provider| {
-            !request.problems || encode::has_problem(state, connection, now)
-        };
-        let page = PageRequest::new(after, request.page_size);
-        let prefix = &request.user_prefix;
-        let list = self
-            .operations
-            .list_connections(&call, &connector, prefix, page, wanted);
-        let list = list.await?;
-        let (connections, last) = page::fill(&list.items, |c| self.connection(&list.state, c));
-        let next = last
-            .and_then(|connection| connection.user())
-            .or(list.next.as_ref());
-
-        Ok(Response::new(v1::ListConnectionsResponse {
-            connections,
-            next_page_token: encode::page_token(next),
-            server_time_ms: list.state.date(now).0,
-        }))
-    }
-
-    async fn set_user_key(
-        &self,
-        request: Request<v1::SetUserKeyRequest>,
-    ) -> Result<Response<v1::SetUserKeyResponse>, Status> {
-        let (call, request) = split_request(request)?;
-        let mut fields = RequestValidator::default();
-        let key = decode::user_key(&mut fields, request.key);
-        let (connector, user) = decode::user(
-            fields,
-            &request.workspace,
-            &request.connector,
-            &request.user,
-        )?;
-        let written = self
-            .operations
-            .set_user_key(&call, &connector, &user, &key)
-            .await?;
-
-        let connection = written.result.as_ref();
-        Ok(Response::new(v1::SetUserKeyResponse {
-            connection: connection.and_then(|c| self.connection(&written.state, c)),
-            position: written.position.0,
-        }))
-    }
-
-    async fn delete_connection(
-        &self,
-        request: Request<v1::DeleteConnectionRequest>,
-    ) -> Result<Response<v1::DeleteConnectionResponse>, Status> {
-        let (call, request) = split_request(request)?;
-        let (connector, user) =
-            decode::connection(&request.workspace, &request.connector, &request.user)?;
-        let written = self
-            .operations
-            .delete_connection(&call, &connector, &user, request.keep_grant)
-            .await?;
-
-        Ok(Response::new(v1::DeleteConnectionResponse {
-            deleted: written.result.is_deleted,
-            position: written.position.0,
-            revoking: written.result.is_revoking,
-            cause: written.result.cause,
-            user_key: written.result.is_user_key,
-        }))
-    }
-
-    async fn rotate_connection(
-        &self,
-        request: Request<v1::RotateConnectionRequest>,
-    ) -> Result<Response<v1::RotateConnectionResponse>, Status> {
-        let (call, request) = split_request(request)?;
-        let (connector, user) =
-            decode::connection(&request.workspace, &request.connector, &request.user)?;
-        let wait = Duration::from_millis(request.wait_ms);
-        let written = self
-            .operations
-            .rotate_connection(&call, &connector, &user, wait)
-            .await?;
-        let (state, (outcome, credential)) = (&written.state, &written.result);
-        let outcome = match outcome {
-            RotationOutcome::Minted => Outcome::Minted,
-            RotationOutcome::Failed => Outcome::Failed,
-            RotationOutcome::Due => Outcome::Due,
-        };
-        let connection = state.providers.get(&credential.provider);
-
-        Ok(Response::new(v1::RotateConnectionResponse {
-            outcome: outcome.into(),
-            connection: connection.and_then(|connection| self.connection(state, connection)),
-            position: written.position.0,
-        }))
-    }
-
-    async fn import_connections(
-        &self,
-        request: Request<v1::ImportConnectionsRequest>,
-    ) -> Result<Response<v1::ImportConnectionsResponse>, Status> {
-        let (call, request) = split_request(request)?;
-        let mut fields = RequestValidator::default();
-        let connector = decode::connector(&mut fields, &request.workspace, &request.connector);
-        let given = request.grants.len();
-        fields.count("grants", given, BATCH_MAX);
-        if given == 0 {
-            fields.problem("grants", "must not be empty");
-        }
-        let grants = request.grants.into_iter().take(BATCH_MAX).enumerate();
-        let grants = grants.filter_map(|(i, grant)| decode::grant(&mut fields, i, grant));
-        let grants = grants.collect();
-        let connector = fields.finish(|| connector)?;
-
-        let imported = self
-            .operations
-            .import_connections(&call, &connector, grants);
-        let (imported, position) = imported.await?;
-
-        Ok(Response::new(v1::ImportConnectionsResponse {
-            imported,
-            skipped: u32::try_from(given).unwrap_or(u32::MAX) - imported,
-            position: position.0,
-        }))
-    }
-}
-
-impl Services {
     async fn change_connector(
         &self,
         call: &Call,
@@ -346,7 +243,6 @@ impl Services {
         change: ProviderChange,
     ) -> Result<v1::UpdateConnectorResponse, Error> {
         let written = self
-            .operations
             .change(
                 call,
                 subject,

@@ -11,20 +11,22 @@ use evermint_core::time::millis;
 use evermint_proto::v1;
 use prost::Message as _;
 
-use crate::api::grpc::{Services, encode, page};
+use crate::api::grpc::{encode, page};
 use crate::auth::caller::Call;
+use crate::auth::roles::{Role, RoleTarget};
 use crate::error::Error;
+use crate::operations::Operations;
 use crate::operations::page::PageRequest;
 use crate::validate::RequestValidator;
 
 /// A page ends at this size in bytes, well below the 4 MiB that gRPC clients accept by default.
 const PAGE_BYTES_MAX: usize = 2 << 20;
 
-impl Services {
-    pub(crate) async fn refresh_page(
+impl Operations {
+    pub(crate) async fn list_refreshes(
         &self,
         call: &Call,
-        request: &v1::ListRefreshesRequest,
+        request: v1::ListRefreshesRequest,
     ) -> Result<v1::ListRefreshesResponse, Error> {
         let mut fields = RequestValidator::default();
         let workspace = page::workspaces(&mut fields, &request.workspace, request.all_workspaces);
@@ -33,15 +35,23 @@ impl Services {
 
         let is_first_page = after.is_none();
         let page_request = PageRequest::new(after, request.page_size);
-        let operations = &self.operations;
-        let list =
-            operations.list_credentials(call, workspace.as_ref(), page_request, request.consistent);
-        let mut list = list.await?;
-        let state = &list.state;
-        let now = operations.replica.now();
+        let target = workspace
+            .as_ref()
+            .map_or(RoleTarget::Everywhere, RoleTarget::from);
+        call.require(Role::Reader, target)?;
+        let state = &self.replica.read(request.consistent).await?;
+        let rest = state
+            .credentials_of_named_providers_after(page_request.after.clone())
+            .filter(|credential| workspace.iter().all(|w| *w == credential.workspace))
+            // Connectors have their own list.
+            .filter(|credential| !credential.is_template());
+        let (items, has_more) = page_request.take(rest.cloned());
+        let mut next = items.last().filter(|_| has_more).map(|c| c.id.clone());
+
+        let now = self.replica.now();
         let mut response = v1::ListRefreshesResponse {
             position: state.meta.position.0,
-            staleness_ms: operations.replica.view.staleness().map(millis),
+            staleness_ms: self.replica.view.staleness().map(millis),
             server_time_ms: state.date(now).0,
             ..Default::default()
         };
@@ -54,12 +64,12 @@ impl Services {
             let provider = state.providers.get(&credential.id.provider);
             provider.is_some_and(|provider| has_all(&provider.labels, &request.labels))
         };
-        for credential in list.items.iter().filter(is_selected) {
+        for credential in items.iter().filter(is_selected) {
             if let Some(refused) = encode::refused_key(state, credential) {
                 bytes += refused.encoded_len();
                 response.refused_keys.push(refused);
             }
-            match encode::refresh(state, self.operations.catalog(), credential, now) {
+            match encode::refresh(state, self.catalog(), credential, now) {
                 Some(status) if request.problems && !status.has_problem() => {}
                 Some(status) => {
                     bytes += status.encoded_len();
@@ -71,13 +81,13 @@ impl Services {
                 None => {}
             }
             if bytes >= PAGE_BYTES_MAX {
-                list.next = Some(credential.id.clone());
+                next = Some(credential.id.clone());
                 break;
             }
         }
 
         let token = |last: CredentialId| format!("{:x}.{}", last.provider.0, last.key);
-        response.next_page_token = list.next.map(token).unwrap_or_default();
+        response.next_page_token = next.map(token).unwrap_or_default();
         Ok(response)
     }
 }

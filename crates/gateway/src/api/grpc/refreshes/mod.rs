@@ -4,29 +4,34 @@
 pub(crate) mod list;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
-use evermint_core::id::{CredentialKey, Name, Position, ReplicaId};
+use evermint_core::command::{
+    Command, DeleteRefresh, Kind, RecordTokenRead, RevokeRefresh, RotateCredential,
+};
+use evermint_core::derived;
+use evermint_core::id::{CredentialId, CredentialKey, Name, Position, Workspace};
 use evermint_core::profile::refresh::RefreshRequest;
-use evermint_core::provider::limit;
+use evermint_core::provider::{Provider, limit};
 use evermint_core::secret::Secret;
 use evermint_core::state::State;
 use evermint_core::strategy::{ReplayPolicy, Strategy};
 use evermint_core::time::{CalendarMs, millis};
 use evermint_core::timing::RefreshTiming;
-use evermint_proto::v1;
-use evermint_proto::v1::refreshes_server::Refreshes;
 use evermint_proto::v1::replay_policy::Kind as ReplayKind;
-use evermint_proto::v1::{rotate_credential_response, test_step};
-use tonic::{Request, Response, Status};
+use evermint_proto::v1::{self, rotate_credential_response};
+use evermint_seal::Context;
 
-use super::{Services, duration, encode, expiry, split_request};
-use crate::error::Error;
+use super::{duration, encode, expiry};
+use crate::auth::caller::{Call, Permit};
+use crate::auth::roles::Role;
+use crate::error::{self, Error};
+use crate::operations::Operations;
 use crate::operations::commit::{Probe, Verification, Wait};
 use crate::operations::plan::change::{Mode, ProviderChange, Subject};
-use crate::operations::refresh::dry_run::{DryRun, DryRunOutcome, DryRunStep};
 use crate::operations::refresh::namesakes;
-use crate::operations::refresh::refreshes::{CredentialName, RotateRequest, RotationOutcome};
+use crate::operations::refresh::refreshes::{RotateRequest, RotationOutcome};
 use crate::validate::{RequestValidator, entry};
 
 /// Maximum number of scopes of a refresh.
@@ -36,13 +41,19 @@ const URL_MAX: usize = 2048;
 /// Maximum value of a duration in the configuration: ten years.
 const TIME_MAX_MS: u64 = 10 * 366 * 86_400_000;
 
-#[tonic::async_trait]
-impl Refreshes for Services {
-    async fn configure_refresh(
+/// The credential that a request names.
+struct CredentialName {
+    workspace: Workspace,
+    provider: Name,
+    key: CredentialKey,
+}
+
+impl Operations {
+    pub(crate) async fn configure_refresh(
         &self,
-        request: Request<v1::ConfigureRefreshRequest>,
-    ) -> Result<Response<v1::ConfigureRefreshResponse>, Status> {
-        let (call, request) = split_request(request)?;
+        call: &Call,
+        request: v1::ConfigureRefreshRequest,
+    ) -> Result<v1::ConfigureRefreshResponse, Error> {
         let mut fields = RequestValidator::default();
         let workspace = fields.workspace(&request.workspace);
         let provider = fields.parse::<Name>("provider", &request.provider);
@@ -60,30 +71,30 @@ impl Refreshes for Services {
             ..ProviderChange::default()
         };
         let written = self
-            .operations
             .change(
-                &call,
+                call,
                 &subject,
                 change,
                 Verification::new(Probe::Never, Wait::ForEdits),
             )
             .await?;
 
-        Ok(Response::new(v1::ConfigureRefreshResponse {
+        Ok(v1::ConfigureRefreshResponse {
             status: self.encode_changed(&written).1.pop(),
             position: written.position.0,
             known_refresh_token: written.result.is_token_known(),
             unchanged_material: written.result.is_material_unchanged(),
             warnings: written.result.changes.warnings,
             destinations: written.result.changes.destinations,
-        }))
+        })
     }
 
-    async fn get_refresh_status(
+    /// The credentials of a provider that have a refresh or a warning; with `key`, only this one.
+    pub(crate) async fn get_refresh_status(
         &self,
-        request: Request<v1::GetRefreshStatusRequest>,
-    ) -> Result<Response<v1::GetRefreshStatusResponse>, Status> {
-        let (call, request) = split_request(request)?;
+        call: &Call,
+        request: v1::GetRefreshStatusRequest,
+    ) -> Result<v1::GetRefreshStatusResponse, Error> {
         let mut fields = RequestValidator::default();
         let workspace = fields.workspace(&request.workspace);
         let provider = fields.parse::<Name>("provider", &request.provider);
@@ -91,55 +102,55 @@ impl Refreshes for Services {
         let (workspace, provider, key) = fields.finish(|| Some((workspace?, provider?, key?)))?;
 
         let key = key.map(|key| key.0);
-        let consistent = request.consistent;
-        let refreshes =
-            self.operations
-                .refreshes(&call, &workspace, &provider, key.as_ref(), consistent);
-        let (state, refreshes) = refreshes.await?;
-        let now = self.operations.replica.now();
 
-        let mut waits = Vec::new();
-        for credential in &refreshes {
-            waits.push(self.operations.why_waiting(credential));
-        }
-        let waits = futures::future::join_all(waits).await;
+        let found = self.get::<Provider>(call, &workspace, &provider, request.consistent);
+        let (state, provider) = found.await?;
 
-        Ok(Response::new(v1::GetRefreshStatusResponse {
-            refused_keys: refreshes
-                .iter()
-                .filter_map(|c| encode::refused_key(&state, c))
-                .collect(),
-            refreshes: refreshes
-                .iter()
-                .zip(waits)
-                .filter_map(|(credential, blocked_by)| {
-                    let catalog = self.operations.catalog();
-                    let status = encode::refresh(&state, catalog, credential, now)?;
-                    Some(v1::RefreshStatus {
-                        blocked_by,
-                        ..status
-                    })
+        // A provider does not list its derived credentials, so they are returned only by their key.
+        let derived = key.as_ref().filter(|key| key.is_derived()).and_then(|key| {
+            let provider = provider.id;
+            let key = key.clone();
+            state.credentials.get(&CredentialId { provider, key })
+        });
+        let refreshes: Vec<_> = state
+            .credentials_of(&provider)
+            .chain(derived)
+            .filter(|c| key.as_ref().is_none_or(|key| c.id.key == *key))
+            .filter(|c| c.refresh.is_some() || c.key_refusal().is_some())
+            .cloned()
+            .collect();
+
+        let now = self.replica.now();
+        let waits = futures::future::join_all(refreshes.iter().map(|c| self.why_waiting(c))).await;
+        let statuses = refreshes
+            .iter()
+            .zip(waits)
+            .filter_map(|(credential, blocked_by)| {
+                let status = encode::refresh(&state, self.catalog(), credential, now)?;
+                Some(v1::RefreshStatus {
+                    blocked_by,
+                    ..status
                 })
-                .collect(),
+            });
+        let refused_keys = refreshes
+            .iter()
+            .filter_map(|c| encode::refused_key(&state, c));
+        Ok(v1::GetRefreshStatusResponse {
+            refused_keys: refused_keys.collect(),
+            refreshes: statuses.collect(),
             position: state.meta.position.0,
-            staleness_ms: self.operations.replica.view.staleness().map(millis),
+            staleness_ms: self.replica.view.staleness().map(millis),
             server_time_ms: state.date(now).0,
-        }))
+        })
     }
 
-    async fn list_refreshes(
+    /// Makes the next mint due now, and waits for its outcome. Its narrowed tokens are replaced
+    /// too.
+    pub(crate) async fn rotate_credential(
         &self,
-        request: Request<v1::ListRefreshesRequest>,
-    ) -> Result<Response<v1::ListRefreshesResponse>, Status> {
-        let (call, request) = split_request(request)?;
-        Ok(Response::new(self.refresh_page(&call, &request).await?))
-    }
-
-    async fn rotate_credential(
-        &self,
-        request: Request<v1::RotateCredentialRequest>,
-    ) -> Result<Response<v1::RotateCredentialResponse>, Status> {
-        let (call, request) = split_request(request)?;
+        call: &Call,
+        request: v1::RotateCredentialRequest,
+    ) -> Result<v1::RotateCredentialResponse, Error> {
         let workspace = &request.workspace;
         let key = &request.credential_key;
 
@@ -150,65 +161,85 @@ impl Refreshes for Services {
         let key = derived
             .as_ref()
             .map_or(key.as_str(), CredentialKey::base_str);
-        let name = self.credential_or_only(&call, workspace, &request.provider, key);
+        let name = self.credential_or_only(call, workspace, &request.provider, key);
         let mut name = name.await?;
         name.key = derived.unwrap_or(name.key);
         let options = RotateRequest {
             revoke_after: request.revoke_after_ms.map(Duration::from_millis),
             wait: Duration::from_millis(request.wait_ms),
         };
-        let rotated = self
-            .operations
-            .rotate_credential(&call, name, options)
-            .await?;
+
+        let permit = call.require(Role::Maintainer, &name.workspace)?;
+        let credential = self.credential_id(name).await?;
+        let rotated = self.rotate(call, &permit, credential, options).await?;
+        self.rotate_narrowed(&permit, &rotated.result.1).await?;
+
         let (rotation, credential) = rotated.result;
         let credential = rotated.state.credentials.get(&credential);
-        let now = self.operations.replica.now();
-        Ok(Response::new(v1::RotateCredentialResponse {
-            outcome: match rotation {
-                RotationOutcome::Minted => rotate_credential_response::Outcome::Minted,
-                RotationOutcome::Failed => rotate_credential_response::Outcome::Failed,
-                RotationOutcome::Due => rotate_credential_response::Outcome::Due,
-            }
-            .into(),
+        let now = self.replica.now();
+        let outcome = match rotation {
+            RotationOutcome::Minted => rotate_credential_response::Outcome::Minted,
+            RotationOutcome::Failed => rotate_credential_response::Outcome::Failed,
+            RotationOutcome::Due => rotate_credential_response::Outcome::Due,
+        };
+        Ok(v1::RotateCredentialResponse {
+            outcome: outcome.into(),
             status: credential
-                .and_then(|c| encode::refresh(&rotated.state, self.operations.catalog(), c, now)),
+                .and_then(|c| encode::refresh(&rotated.state, self.catalog(), c, now)),
             position: rotated.position.0,
-        }))
+        })
     }
 
-    async fn delete_refresh(
+    pub(crate) async fn delete_refresh(
         &self,
-        request: Request<v1::DeleteRefreshRequest>,
-    ) -> Result<Response<v1::DeleteRefreshResponse>, Status> {
-        let (call, request) = split_request(request)?;
+        call: &Call,
+        request: v1::DeleteRefreshRequest,
+    ) -> Result<v1::DeleteRefreshResponse, Error> {
         let name = credential(
             &request.workspace,
             &request.provider,
             &request.credential_key,
         )?;
-        let written = self.operations.delete_refresh(&call, name, request.revoke);
-        let written = written.await?;
-        Ok(Response::new(v1::DeleteRefreshResponse {
+
+        let permit = call.require(Role::Maintainer, &name.workspace)?;
+        let credential = self.credential_id(name).await?;
+        let command = if request.revoke {
+            Command::RevokeRefresh(RevokeRefresh { credential })
+        } else {
+            Command::DeleteRefresh(DeleteRefresh { credential })
+        };
+        let written = self.propose(&permit, command).await?;
+        Ok(v1::DeleteRefreshResponse {
             deleted: written.result,
             position: written.position.0,
-        }))
+        })
     }
 
-    async fn list_revocations(
+    /// The revocations of a workspace, sorted by provider, credential and position. Those that are
+    /// on hold are listed only for a named `provider`.
+    pub(crate) async fn list_revocations(
         &self,
-        request: Request<v1::ListRevocationsRequest>,
-    ) -> Result<Response<v1::ListRevocationsResponse>, Status> {
-        let (call, request) = split_request(request)?;
+        call: &Call,
+        request: v1::ListRevocationsRequest,
+    ) -> Result<v1::ListRevocationsResponse, Error> {
         let mut fields = RequestValidator::default();
         let workspace = fields.workspace(&request.workspace);
         let provider = fields.optional::<Name>("provider", &request.provider);
         let (workspace, provider) = fields.finish(|| Some((workspace?, provider?)))?;
 
         let position = (request.position != 0).then_some(Position(request.position));
-        let (state, revocations) =
-            self.operations
-                .revocations(&call, &workspace, provider.as_ref(), position)?;
+
+        call.require(Role::Reader, &workspace)?;
+        let state = self.state();
+        let matching = state.revocations.values().filter(|r| {
+            r.workspace == workspace
+                && provider.as_ref().is_none_or(|name| r.provider == *name)
+                && position.is_none_or(|position| r.position() == position)
+                && (provider.is_some() || r.work().is_none_or(|work| work.hold().is_none()))
+        });
+        let mut revocations: Vec<_> = matching.cloned().collect();
+        revocations.sort_by_key(|r| (r.provider.clone(), r.id.credential.key.clone(), r.id.asked));
+
         let all = revocations.iter().map(|r| {
             let credential = &r.id.credential;
             let asked = r.id.asked.0;
@@ -226,87 +257,138 @@ impl Refreshes for Services {
         let (revocations, next_page_token) =
             super::page::by_key(all, &request.page_token, request.page_size)?;
 
-        Ok(Response::new(v1::ListRevocationsResponse {
+        Ok(v1::ListRevocationsResponse {
             revocations,
             next_page_token,
             applied: state.meta.position.0,
-            server_time_ms: self.operations.replica.date().0,
-        }))
+            server_time_ms: self.replica.date().0,
+        })
     }
 
-    async fn test_credential(
+    /// Tests a credential without changing anything.
+    pub(crate) async fn test_credential(
         &self,
-        request: Request<v1::TestCredentialRequest>,
-    ) -> Result<Response<v1::TestCredentialResponse>, Status> {
-        let (call, request) = split_request(request)?;
+        call: &Call,
+        request: v1::TestCredentialRequest,
+    ) -> Result<v1::TestCredentialResponse, Error> {
         let workspace = &request.workspace;
         let key = &request.credential_key;
-        let name = self.credential_or_only(&call, workspace, &request.provider, key);
+        let name = self.credential_or_only(call, workspace, &request.provider, key);
         let name = name.await?;
-        let timeout = duration(request.timeout_ms);
-        let run = self
-            .operations
-            .test_credential(&call, name, timeout, request.explain);
-        let replica = self.operations.replica.id();
-        Ok(Response::new(encode_dry_run(
-            run.await?,
-            &self.operations.replica.latest(),
-            replica,
-        )))
+
+        call.require(Role::Maintainer, &name.workspace)?;
+        let id = self.credential_id(name).await?;
+        let look_up = |state: &State| state.credentials.get(&id).cloned();
+        let found = self.replica.find(look_up).await?;
+        let credential = found.ok_or_else(|| error::not_found(Kind::Credential, &id.key))?;
+        let mut response = tokio::select! {
+            run = self.dry_run(&credential, duration(request.timeout_ms), request.explain) => run?,
+            ended = call.caller.ended(&*self.replica.view) => return Err(ended),
+        };
+
+        let state = self.state();
+        let current = state.credentials.get(&id);
+        response.refusal = current.and_then(|current| encode::refused_key(&state, current));
+        response.replica = self.replica.id().0;
+        Ok(response)
     }
 
-    async fn get_unread_response(
-        &self,
-        request: Request<v1::GetUnreadResponseRequest>,
-    ) -> Result<Response<v1::GetUnreadResponseResponse>, Status> {
-        let (call, request) = split_request(request)?;
+    /// The responses of the issuer that this replica could not read, the oldest first.
+    pub(crate) async fn get_unread_response(
+        self: &Arc<Self>,
+        call: &Call,
+        request: v1::GetUnreadResponseRequest,
+    ) -> Result<v1::GetUnreadResponseResponse, Error> {
         let name = credential(
             &request.workspace,
             &request.provider,
             &request.credential_key,
         )?;
-        let responses = self.operations.unread_responses(&call, name).await?;
 
-        let mut responses = responses
-            .into_iter()
-            .map(|(ticket, body)| v1::UnreadResponse {
+        let permit = call.require(Role::Admin, &name.workspace)?;
+        let id = self.credential_id(name).await?;
+
+        let mut responses = Vec::new();
+        for (ticket, sealed) in self.ports.responses.responses(&id) {
+            let body = self.open(&Context::journal(ticket), &sealed)?;
+            responses.push(v1::UnreadResponse {
                 ticket: ticket.to_string(),
                 body: body.expose().to_vec().into(),
             });
-        let first = responses.next().unwrap_or_default();
-        Ok(Response::new(v1::GetUnreadResponseResponse {
+        }
+        if responses.is_empty() {
+            return Err(error::no_response(&id.key));
+        }
+
+        let command = Command::RecordTokenRead(RecordTokenRead {
+            credential: id,
+            is_response: true,
+        });
+        self.record_access(&permit, command).await?;
+        let first = responses.remove(0);
+        Ok(v1::GetUnreadResponseResponse {
             ticket: first.ticket,
             body: first.body,
-            later: responses.collect(),
-        }))
+            later: responses,
+        })
     }
-}
 
-fn encode_dry_run(run: DryRun, state: &State, replica: ReplicaId) -> v1::TestCredentialResponse {
-    let step = |step: DryRunStep| v1::TestStep {
-        name: step.name.to_owned(),
-        outcome: match step.outcome {
-            DryRunOutcome::Passed => test_step::Outcome::Passed,
-            DryRunOutcome::Failed => test_step::Outcome::Failed,
-            DryRunOutcome::Skipped => test_step::Outcome::Skipped,
+    /// Decodes the name of a credential. Without a key, it is the only one of its provider.
+    async fn credential_or_only(
+        &self,
+        call: &Call,
+        workspace: &str,
+        provider: &str,
+        key: &str,
+    ) -> Result<CredentialName, Error> {
+        if !key.is_empty() {
+            return credential(workspace, provider, key);
         }
-        .into(),
-        detail: step.detail,
-        remedy: step.remedy,
-    };
+        let (workspace, provider) = super::named(workspace, "provider", provider)?;
 
-    v1::TestCredentialResponse {
-        steps: run.steps.into_iter().map(step).collect(),
-        strategy: encode::text(run.strategy),
-        replica: replica.0,
-        request: run.request,
-        refusal: run
-            .credential
-            .and_then(|id| encode::refused_key(state, state.credentials.get(&id)?)),
-        mint: run.minted.map(|minted| v1::TestMint {
-            lifetime_ms: minted.lifetime.map(millis),
-            scopes: minted.scopes,
-        }),
+        call.require(Role::Maintainer, &workspace)?;
+        let found = self.find::<Provider>(&workspace, &provider).await?;
+        let state = self.state();
+        let credentials: Vec<_> = state.credentials_of(&found).collect();
+        let minted: Vec<_> = credentials.iter().filter(|c| c.refresh.is_some()).collect();
+        let key = match (&minted[..], &credentials[..]) {
+            ([only], _) => only.id.key.clone(),
+            ([], [only]) => only.id.key.clone(),
+            _ => {
+                let keys: Vec<_> = credentials.iter().map(|c| c.id.key.as_str()).collect();
+                let problem = format!("must name one of the credentials [{}]", keys.join(", "));
+                return Err(error::invalid_field("credential_key", &problem));
+            }
+        };
+
+        Ok(CredentialName {
+            workspace,
+            provider,
+            key,
+        })
+    }
+
+    /// Looks up the provider. The credential need not exist.
+    async fn credential_id(&self, name: CredentialName) -> Result<CredentialId, Error> {
+        let provider = self.find::<Provider>(&name.workspace, &name.provider);
+        let provider = provider.await?.id;
+        let key = name.key;
+        Ok(CredentialId { provider, key })
+    }
+
+    /// Makes the narrowed tokens of `parent` due that are in use. No task reuses the others after a
+    /// rotation.
+    async fn rotate_narrowed(&self, permit: &Permit, parent: &CredentialId) -> Result<(), Error> {
+        let narrowed: Vec<CredentialId> = derived::children(&self.state(), parent)
+            .filter(|child| !child.is_unused())
+            .map(|child| child.id.clone())
+            .collect();
+        for credential in narrowed {
+            // The state refuses it if its last sandbox has ended meanwhile.
+            let command = Command::RotateCredential(RotateCredential { credential });
+            self.try_propose(permit, command).await?;
+        }
+        Ok(())
     }
 }
 
@@ -323,24 +405,6 @@ fn credential(workspace: &str, provider: &str, key: &str) -> Result<CredentialNa
             key: key?,
         })
     })
-}
-
-impl Services {
-    /// Decodes the name of a credential. Without a key, it is the only one of its provider.
-    async fn credential_or_only(
-        &self,
-        call: &crate::auth::caller::Call,
-        workspace: &str,
-        provider: &str,
-        key: &str,
-    ) -> Result<CredentialName, Error> {
-        if !key.is_empty() {
-            return credential(workspace, provider, key);
-        }
-        let (workspace, provider) = super::named(workspace, "provider", provider)?;
-        let only = self.operations.only_credential(call, workspace, provider);
-        only.await
-    }
 }
 
 /// The key of a credential, which may be a derived one.

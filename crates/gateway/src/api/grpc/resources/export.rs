@@ -35,49 +35,52 @@ use crate::validate::RequestValidator;
 /// A page ends after this many bytes, since profiles can be long.
 const PAGE_BYTES: usize = 1 << 20;
 
-/// Returns one page of declarations, ordered by workspace, kind and name.
-pub(super) fn page(
-    operations: &Operations,
-    call: &Call,
-    request: &v1::ExportResourcesRequest,
-) -> Result<v1::ExportResourcesResponse, Error> {
-    let mut fields = RequestValidator::default();
-    let workspace = paging::workspaces(&mut fields, &request.workspace, request.all_workspaces);
-    let after = match request.page_token.split('/').collect::<Vec<_>>()[..] {
-        [""] => None,
-        [workspace, kind, name] => Some((workspace, kind, name)),
-        _ => {
-            fields.problem("page_token", "is not a valid page token for this list");
-            None
-        }
-    };
-    let workspace = fields.finish(|| workspace)?;
-    let state = operations.state_to_list(call, workspace.as_ref())?;
-    let mut rest: Vec<_> = Stored::all(&state, workspace.as_ref())
-        .filter(|s| after.is_none_or(|after| s.place() > after))
-        .collect();
-    rest.sort_unstable_by_key(|stored| stored.place());
+impl Operations {
+    /// Returns one page of declarations, ordered by workspace, kind and name.
+    pub(crate) async fn export_resources(
+        &self,
+        call: &Call,
+        request: v1::ExportResourcesRequest,
+    ) -> Result<v1::ExportResourcesResponse, Error> {
+        let mut fields = RequestValidator::default();
+        let workspace = paging::workspaces(&mut fields, &request.workspace, request.all_workspaces);
+        let after = match request.page_token.split('/').collect::<Vec<_>>()[..] {
+            [""] => None,
+            [workspace, kind, name] => Some((workspace, kind, name)),
+            _ => {
+                fields.problem("page_token", "is not a valid page token for this list");
+                None
+            }
+        };
+        let workspace = fields.finish(|| workspace)?;
+        let state = self.state_to_list(call, workspace.as_ref())?;
+        let mut rest: Vec<_> = Stored::all(&state, workspace.as_ref())
+            .filter(|s| after.is_none_or(|after| s.place() > after))
+            .collect();
+        rest.sort_unstable_by_key(|stored| stored.place());
 
-    let (listed, _) = PageRequest::<()>::new(None, request.page_size).take(rest.iter().copied());
-    let mut resources = Vec::new();
-    let mut bytes = 0;
-    for stored in listed {
-        let exported = exported(operations, call, &state, stored)?;
-        bytes += prost::Message::encoded_len(&exported);
-        resources.push(exported);
-        if bytes > PAGE_BYTES {
-            break;
+        let (listed, _) =
+            PageRequest::<()>::new(None, request.page_size).take(rest.iter().copied());
+        let mut resources = Vec::new();
+        let mut bytes = 0;
+        for stored in listed {
+            let exported = exported(self, call, &state, stored)?;
+            bytes += prost::Message::encoded_len(&exported);
+            resources.push(exported);
+            if bytes > PAGE_BYTES {
+                break;
+            }
         }
+        let last = resources.last().filter(|_| resources.len() < rest.len());
+        let next_page_token = last
+            .map(|r| format!("{}/{}/{}", r.workspace, r.kind, r.name))
+            .unwrap_or_default();
+        Ok(v1::ExportResourcesResponse {
+            resources,
+            next_page_token,
+            ..Default::default()
+        })
     }
-    let last = resources.last().filter(|_| resources.len() < rest.len());
-    let next_page_token = last
-        .map(|r| format!("{}/{}/{}", r.workspace, r.kind, r.name))
-        .unwrap_or_default();
-    Ok(v1::ExportResourcesResponse {
-        resources,
-        next_page_token,
-        ..Default::default()
-    })
 }
 
 fn exported(

@@ -14,26 +14,23 @@ use evermint_core::spent::index_key;
 use evermint_core::strategy::ReplayPolicy;
 use evermint_proto::reason::Reason;
 use evermint_proto::v1::resource_result::Action;
-use evermint_proto::v1::resources_server::Resources;
 use evermint_proto::{Method, v1};
 use futures::{FutureExt as _, StreamExt as _, stream};
-use tonic::{Code, Request, Response, Status};
+use tonic::Code;
 
 use self::routes::DeclaredRoutes;
 use super::connectors::settings::new_connector;
 use super::providers::new_provider;
 use super::refreshes::refresh_request;
-use super::status::{RETRY, field_errors};
-use super::{Services, split_request};
 use crate::auth::caller::Call;
 use crate::auth::policy;
 use crate::auth::roles::Role;
 use crate::error::{self, Error};
+use crate::operations::Operations;
 use crate::operations::commit::{PENDING, Probe, Verification, Wait};
 use crate::operations::destinations::ReplacedKeys;
 use crate::operations::plan::change::{ProviderChange, Subject};
 use crate::operations::plan::diff::Diff;
-use crate::operations::profiles::ProfileText;
 use crate::operations::resources::Stored;
 use crate::operations::resources::sets::Set;
 use crate::validate::RequestValidator;
@@ -47,13 +44,12 @@ const SET_MAX: usize = 256;
 /// Maximum number of refreshes per provider.
 const REFRESHES_MAX: usize = evermint_core::provider::limit::CREDENTIALS;
 
-#[tonic::async_trait]
-impl Resources for Services {
-    async fn apply_resources(
+impl Operations {
+    pub(crate) async fn apply_resources(
         &self,
-        request: Request<v1::ApplyResourcesRequest>,
-    ) -> Result<Response<v1::ApplyResourcesResponse>, Status> {
-        let (call, request) = split_request(request)?;
+        call: &Call,
+        request: v1::ApplyResourcesRequest,
+    ) -> Result<v1::ApplyResourcesResponse, Error> {
         let mut fields = RequestValidator::default();
         let workspace = fields.workspace(&request.workspace);
         fields.count("resources", request.resources.len(), RESOURCES_MAX);
@@ -64,15 +60,15 @@ impl Resources for Services {
         let workspace = fields.finish(|| workspace)?;
 
         call.require(Role::Maintainer, &workspace)?;
-        self.operations.replica.catch_up().await?;
+        self.replica.catch_up().await?;
         let compares = request.dry_run && request.compare;
-        let operations = Arc::new(if compares {
-            self.operations.on_preview()
+        let operations = if compares {
+            self.on_preview()
         } else if request.dry_run {
-            self.operations.on_copy()
+            self.on_copy()
         } else {
-            self.operations.for_set(request.set.clone())
-        });
+            self.for_set(request.set.clone())
+        };
         let probe = if request.check {
             Probe::First
         } else {
@@ -85,8 +81,8 @@ impl Resources for Services {
             routes: &routes,
             replaced_keys: &ReplacedKeys(request.replaced_keys.into_iter().collect()),
             declared_profiles: &request.declared_profiles,
-            services: &Self { operations },
-            call: &call,
+            operations: &operations,
+            call,
             workspace: &workspace,
             set: &Set {
                 name: request.set,
@@ -104,7 +100,7 @@ impl Resources for Services {
         for stage in stages {
             let mut running = stream::iter(stage).buffer_unordered(CONCURRENT_WRITES);
             while let Some((i, result)) = running.next().await {
-                results[i] = result.unwrap_or_else(|status| failed(&status));
+                results[i] = result.unwrap_or_else(|error| failed(&error));
                 if request.dry_run {
                     results[i].client_id.clear();
                     results[i].client_secret.clear();
@@ -118,7 +114,7 @@ impl Resources for Services {
         // Counting scans all objects, so it is done only for a dry run that would create some.
         let needs_room = request.dry_run && results.iter().any(|r| r.action() == Action::Create);
         let room = if needs_room {
-            self.operations.room(&workspace)
+            self.room(&workspace)
         } else {
             BTreeMap::new()
         };
@@ -127,25 +123,13 @@ impl Resources for Services {
         let mut comparison = None;
         let is_complete = results.iter().all(|result| result.problems.is_empty());
         if compares && is_complete && run.delete_routes(pruned_routes).await.is_ok() {
-            comparison = (run.services.operations).compare(&before, &workspace, &declared);
+            comparison = run.operations.compare(&before, &workspace, &declared);
         }
-        Ok(Response::new(v1::ApplyResourcesResponse {
+        Ok(v1::ApplyResourcesResponse {
             results,
             room,
             comparison,
-        }))
-    }
-
-    async fn export_resources(
-        &self,
-        request: Request<v1::ExportResourcesRequest>,
-    ) -> Result<Response<v1::ExportResourcesResponse>, Status> {
-        let (call, request) = split_request(request)?;
-        Ok(Response::new(export::page(
-            &self.operations,
-            &call,
-            &request,
-        )?))
+        })
     }
 }
 
@@ -191,14 +175,12 @@ fn result(is_new: bool, changes: Diff) -> v1::ResourceResult {
     }
 }
 
-fn failed(status: &Status) -> v1::ResourceResult {
+fn failed(error: &Error) -> v1::ResourceResult {
     let problem = |field, message| v1::ResourceProblem { field, message };
-    let fields = field_errors(status).into_iter();
-    let mut problems: Vec<_> = fields
-        .map(|error| problem(error.field, error.problem))
-        .collect();
+    let fields = error.fields.iter();
+    let mut problems = Vec::from_iter(fields.map(|f| problem(f.field.clone(), f.problem.clone())));
     if problems.is_empty() {
-        problems.push(problem(String::new(), status.message().to_owned()));
+        problems.push(problem(String::new(), error.message.clone()));
     }
 
     // An object that exists already was created by another run at the same time.
@@ -209,7 +191,7 @@ fn failed(status: &Status) -> v1::ResourceResult {
         Code::Aborted,
         Code::AlreadyExists,
     ];
-    let action = if temporary.contains(&status.code()) || status.metadata().contains_key(RETRY) {
+    let action = if temporary.contains(&error.code()) || error.retry_after.is_some() {
         Action::Retry
     } else {
         Action::Failed
@@ -225,7 +207,7 @@ fn failed(status: &Status) -> v1::ResourceResult {
 /// Where the declarations of one call are written, and by whom.
 #[derive(Clone, Copy)]
 struct Run<'a> {
-    services: &'a Services,
+    operations: &'a Operations,
     call: &'a Call,
     workspace: &'a Workspace,
     set: &'a Set,
@@ -237,7 +219,7 @@ struct Run<'a> {
 }
 
 impl Run<'_> {
-    async fn apply(self, resource: v1::Resource) -> Result<v1::ResourceResult, Status> {
+    async fn apply(self, resource: v1::Resource) -> Result<v1::ResourceResult, Error> {
         let v1::Resource {
             profile,
             platform_profile,
@@ -269,7 +251,10 @@ impl Run<'_> {
 
         match <[_; 1]>::try_from(objects) {
             Ok([only]) => only.await,
-            Err(_) => Err(error::invalid_field("resource", "must hold exactly one object").into()),
+            Err(_) => Err(error::invalid_field(
+                "resource",
+                "must hold exactly one object",
+            )),
         }
     }
 
@@ -281,13 +266,8 @@ impl Run<'_> {
         self,
         scope: Scope,
         text: v1::ProfileText,
-    ) -> Result<v1::ResourceResult, Status> {
-        let text = ProfileText {
-            source: text.source,
-            yaml: text.yaml,
-        };
+    ) -> Result<v1::ResourceResult, Error> {
         let (is_new, changes) = self
-            .services
             .operations
             .apply_profile(self.call, self.set, scope, text, self.replaced_keys)
             .await?;
@@ -298,13 +278,13 @@ impl Run<'_> {
     async fn provider_with_routes(
         self,
         given: v1::DeclaredProvider,
-    ) -> Result<v1::ResourceResult, Status> {
+    ) -> Result<v1::ResourceResult, Error> {
         let name = given.name.clone();
         let decoded = declared_provider(self.workspace.to_string(), given);
         let result = self.provider(decoded).await;
-        let result = result.unwrap_or_else(|status| failed(&status));
+        let result = result.unwrap_or_else(|error| failed(&error));
 
-        if !result.problems.is_empty() && !self.services.operations.is_copy() {
+        if !result.problems.is_empty() && !self.operations.is_copy() {
             self.routes.stop(&name, &result);
         }
         Ok(result)
@@ -314,8 +294,8 @@ impl Run<'_> {
     async fn provider(
         self,
         decoded: Result<(Subject, ProviderChange), Error>,
-    ) -> Result<v1::ResourceResult, Status> {
-        let operations = &self.services.operations;
+    ) -> Result<v1::ResourceResult, Error> {
+        let operations = self.operations;
         let (subject, change) = decoded?;
         let mut change = change.into_declaration();
 
@@ -354,10 +334,10 @@ impl Run<'_> {
                 }
                 None => PENDING.to_owned(),
             };
-            let status = error::new(Reason::OutcomeUnknown, message).into();
+
             return Ok(v1::ResourceResult {
                 pending: true,
-                ..failed(&status)
+                ..failed(&error::new(Reason::OutcomeUnknown, message))
             });
         }
 

@@ -5,7 +5,6 @@
 //! compared, and the commands, which are then committed as one plan.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use evermint_core::hosts::HostPattern;
 use evermint_core::id::{Name, Workspace};
@@ -14,19 +13,14 @@ use evermint_core::profile::catalog::Catalog;
 use evermint_core::state::State;
 use evermint_proto::reason::Reason;
 use evermint_proto::v1;
-use evermint_proto::v1::clients_server::Clients as _;
-use evermint_proto::v1::sandboxes_server::Sandboxes as _;
-use evermint_proto::v1::webhooks_server::Webhooks as _;
 use serde_json::{Value, json};
-use tonic::{Request, Status};
 
 use super::{Run, allow, export, result};
-use crate::api::grpc::{Services, backends, named, webhooks};
+use crate::api::grpc::backends;
 use crate::auth::roles::Role;
-use crate::error;
+use crate::error::{self, Error};
 use crate::operations::plan::diff::Diff;
 use crate::operations::resources::Stored;
-use crate::operations::webhooks::WebhookChanges;
 use crate::validate::RequestValidator;
 
 /// A declaration of a sandbox, a client or a webhook.
@@ -53,7 +47,7 @@ pub(super) trait Declared: Clone + Send + Sync {
 
     /// Waits for what an issuer has to accept after the write, and takes the write back if it does
     /// not.
-    async fn confirm(&self, _stored: Option<&Self>, _: &Run<'_>) -> Result<(), Status> {
+    async fn confirm(&self, _stored: Option<&Self>, _: &Run<'_>) -> Result<(), Error> {
         Ok(())
     }
 
@@ -62,23 +56,20 @@ pub(super) trait Declared: Clone + Send + Sync {
         self,
         stored: Option<&Self>,
         run: &Run<'_>,
-    ) -> Result<Option<(String, String)>, Status>;
+    ) -> Result<Option<(String, String)>, Error>;
 }
 
 impl Run<'_> {
-    /// Builds an internal request with the caller's identity, after checking that the caller may
-    /// call its method.
-    fn request<M: evermint_proto::Method>(&self, message: M) -> Result<Request<M>, Status> {
+    /// Checks that the caller may call the method that takes `request`.
+    fn allowed<M: evermint_proto::Method>(&self, request: M) -> Result<M, Error> {
         allow::<M>(self.call)?;
-        let mut request = Request::new(message);
-        request.extensions_mut().insert(self.call.clone());
         Ok(request)
     }
 
     fn stored<'s, D: Declared>(&self, state: &'s State, name: &str) -> Option<(Stored<'s>, D)> {
         D::stored(
             state,
-            self.services.operations.catalog(),
+            self.operations.catalog(),
             self.workspace,
             &name.parse().ok()?,
         )
@@ -89,18 +80,21 @@ impl Run<'_> {
 pub(super) async fn apply<D: Declared>(
     run: Run<'_>,
     declared: D,
-) -> Result<v1::ResourceResult, Status> {
-    let real = &run.services.operations;
+) -> Result<v1::ResourceResult, Error> {
+    let real = run.operations;
     let mut changes = Diff::default();
-    let services = &Services {
-        operations: Arc::new(real.on_copy()),
-    };
-    let copy = &services.operations;
-    let before = services.operations.replica.latest();
+    let copy = &real.on_copy();
+    let before = copy.replica.latest();
     let (object, stored) = run.stored::<D>(&before, declared.name()).unzip();
     let login = declared
         .clone()
-        .write(stored.as_ref(), &Run { services, ..run })
+        .write(
+            stored.as_ref(),
+            &Run {
+                operations: copy,
+                ..run
+            },
+        )
         .await?;
     if let Some((_, written)) = run.stored::<D>(&copy.replica.latest(), declared.name()) {
         if let Some(stored) = &stored {
@@ -137,9 +131,9 @@ fn non_empty(text: &str) -> Option<&str> {
     (!text.is_empty()).then_some(text)
 }
 
-fn cannot_change(field: &str, kind: &str) -> Status {
+fn cannot_change(field: &str, kind: &str) -> Error {
     let problem = format!("cannot be changed; delete the {kind} first, or use another name");
-    error::invalid_field(field, &problem).into()
+    error::invalid_field(field, &problem)
 }
 
 #[tonic::async_trait]
@@ -194,8 +188,8 @@ impl Declared for v1::DeclaredSandbox {
         }
     }
 
-    async fn confirm(&self, stored: Option<&Self>, run: &Run<'_>) -> Result<(), Status> {
-        let operations = &run.services.operations;
+    async fn confirm(&self, stored: Option<&Self>, run: &Run<'_>) -> Result<(), Error> {
+        let operations = run.operations;
         let is_new = |new: &&v1::Attachment| {
             let mut old = stored.iter().flat_map(|stored| &stored.attachments);
             !new.narrow.is_empty()
@@ -219,15 +213,18 @@ impl Declared for v1::DeclaredSandbox {
                 } else {
                     let workspace = run.workspace.to_string();
                     let name = self.name.clone();
-                    run.services
-                        .delete_sandbox(run.request(v1::DeleteSandboxRequest { workspace, name })?)
+                    run.operations
+                        .delete_sandbox(
+                            run.call,
+                            run.allowed(v1::DeleteSandboxRequest { workspace, name })?,
+                        )
                         .await?;
                 }
                 let message = format!(
                     "the issuer did not narrow the token of {}, so nothing was changed: {cause}",
                     provider.name
                 );
-                return Err(error::new(Reason::FailedPrecondition, message).into());
+                return Err(error::new(Reason::FailedPrecondition, message));
             }
 
             if let Some((provider, (Stored::Sandbox(sandbox), _))) =
@@ -246,7 +243,7 @@ impl Declared for v1::DeclaredSandbox {
         self,
         stored: Option<&Self>,
         run: &Run<'_>,
-    ) -> Result<Option<(String, String)>, Status> {
+    ) -> Result<Option<(String, String)>, Error> {
         let workspace = run.workspace.to_string();
         let sandbox = self.name;
         let mut attached = stored
@@ -278,7 +275,9 @@ impl Declared for v1::DeclaredSandbox {
                     allowed_hosts: self.allowed_hosts,
                     ..Default::default()
                 };
-                run.services.create_sandbox(run.request(create)?).await?;
+                run.operations
+                    .create_sandbox(run.call, run.allowed(create)?)
+                    .await?;
             }
         }
 
@@ -296,7 +295,9 @@ impl Declared for v1::DeclaredSandbox {
                     provider: old.provider.clone(),
                     expected_version: None,
                 };
-                run.services.detach_provider(run.request(detach)?).await?;
+                run.operations
+                    .detach_provider(run.call, run.allowed(detach)?)
+                    .await?;
             }
         }
 
@@ -308,7 +309,9 @@ impl Declared for v1::DeclaredSandbox {
                     attachment: Some(attachment),
                     ..Default::default()
                 };
-                run.services.set_attachment(run.request(set)?).await?;
+                run.operations
+                    .set_attachment(run.call, run.allowed(set)?)
+                    .await?;
             }
         }
         Ok(None)
@@ -395,14 +398,13 @@ impl Declared for v1::CreateClientRequest {
         mut self,
         stored: Option<&Self>,
         run: &Run<'_>,
-    ) -> Result<Option<(String, String)>, Status> {
+    ) -> Result<Option<(String, String)>, Error> {
         self.workspace = run.workspace.to_string();
         let Some(stored) = stored else {
             let created = run
-                .services
-                .create_client(run.request(self)?)
-                .await?
-                .into_inner();
+                .operations
+                .create_client(run.call, run.allowed(self)?)
+                .await?;
             return Ok(Some((
                 created.client.unwrap_or_default().id,
                 created.secret,
@@ -441,7 +443,9 @@ impl Declared for v1::CreateClientRequest {
             expires_at_ms: self.expires_at_ms,
             narrowings: self.narrowings,
         };
-        run.services.update_client(run.request(update)?).await?;
+        run.operations
+            .update_client(run.call, run.allowed(update)?)
+            .await?;
         Ok(None)
     }
 }
@@ -482,32 +486,26 @@ impl Declared for v1::CreateWebhookRequest {
         mut self,
         stored: Option<&Self>,
         run: &Run<'_>,
-    ) -> Result<Option<(String, String)>, Status> {
+    ) -> Result<Option<(String, String)>, Error> {
         self.workspace = run.workspace.to_string();
         if stored.is_none() {
-            let created = run.services.create_webhook(run.request(self)?).await?;
-            return Ok(Some((String::new(), created.into_inner().secret)));
+            let created = run
+                .operations
+                .create_webhook(run.call, run.allowed(self)?)
+                .await?;
+            return Ok(Some((String::new(), created.secret)));
         }
 
-        allow::<v1::UpdateWebhookRequest>(run.call)?;
-        // Unlike in that request, no events stand for all.
-        let mut fields = RequestValidator::default();
-        let types = Some(webhooks::types(&mut fields, &self.events));
-        let url = Some(self.url)
-            .filter(|url| !url.is_empty())
-            .inspect(|url| fields.text("url", url, webhooks::URL_MAX));
-        let changes = fields.finish(|| {
-            Some(WebhookChanges {
-                url,
-                types,
-                grace_ms: None,
-            })
+        let update = run.allowed(v1::UpdateWebhookRequest {
+            workspace: self.workspace,
+            name: self.name,
+            url: self.url,
+            events: self.events,
+            ..Default::default()
         })?;
-
-        let name = named(&self.workspace, "name", &self.name)?;
-        run.services
-            .operations
-            .update_webhook(run.call, name, changes)
+        let sets_events = true;
+        run.operations
+            .change_webhook(run.call, update, sets_events)
             .await?;
         Ok(None)
     }

@@ -12,7 +12,6 @@ use evermint_core::provider::{Provider, Route};
 use evermint_core::state::State;
 use evermint_proto::v1;
 use serde_json::{Value, json};
-use tonic::Status;
 
 use super::{Run, allow, export, failed, result};
 use crate::api::grpc::inference::{new_route, route_name};
@@ -84,7 +83,7 @@ impl DeclaredRoutes {
             self.decide(name.as_str(), Fate::Committed);
         }
         for (name, error) in &planned.refused_routes {
-            let result = failed(&error.clone().into());
+            let result = failed(error);
             self.decide(name.as_str(), Fate::Stopped(Box::new(result)));
         }
     }
@@ -126,7 +125,7 @@ impl Run<'_> {
         subject: &Subject,
         change: &mut ProviderChange,
     ) -> Result<(), Error> {
-        let operations = &self.services.operations;
+        let operations = self.operations;
         let state = operations.replica.latest();
         let declared = self.routes.of(subject.name.as_str());
         if declared.is_empty() || change.connector.is_some() {
@@ -161,7 +160,7 @@ impl Run<'_> {
     /// Adds the routes of an unchanged `provider` if that makes a stopped one work again. Otherwise
     /// their own stages write them, and report their problems.
     fn join_to_restore(self, subject: &Subject, change: &mut ProviderChange, provider: &Provider) {
-        let operations = &self.services.operations;
+        let operations = self.operations;
         let state = operations.replica.latest();
         let draft = Draft::in_state(&state, operations.catalog(), provider);
         if draft.withheld_routes().is_empty() {
@@ -197,8 +196,8 @@ impl Run<'_> {
     pub(super) async fn route(
         self,
         declared: v1::SetRouteRequest,
-    ) -> Result<v1::ResourceResult, Status> {
-        let operations = &self.services.operations;
+    ) -> Result<v1::ResourceResult, Error> {
+        let operations = self.operations;
         let fate = self.routes.fate(&declared.name);
         let mut new = self.admit(declared)?;
         let name = new.name.clone();
@@ -211,7 +210,7 @@ impl Run<'_> {
             Some(Fate::Stopped(result)) => return Ok(*result),
             Some(Fate::Committed) => {}
             Some(Fate::Left(_)) | None => {
-                let written = operations.set_route(self.call, self.workspace.clone(), new);
+                let written = operations.store_route(self.call, self.workspace.clone(), new);
                 let stored = written.await?.result;
                 changes.warnings = stored.warnings;
                 changes.stopped_routes = stored.stopped_routes;
@@ -247,11 +246,14 @@ impl Run<'_> {
 
     /// Deletes routes, as `--prune` does after the declarations.
     pub(super) async fn delete_routes(self, names: Vec<Name>) -> Result<(), Error> {
-        let operations = &self.services.operations;
+        let operations = self.operations;
         for name in names {
             allow::<v1::DeleteRouteRequest>(self.call)?;
-            let workspace = self.workspace.clone();
-            operations.delete_route(self.call, workspace, name).await?;
+            let request = v1::DeleteRouteRequest {
+                workspace: self.workspace.to_string(),
+                name: name.to_string(),
+            };
+            operations.delete_route(self.call, request).await?;
         }
         Ok(())
     }

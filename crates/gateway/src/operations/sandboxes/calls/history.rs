@@ -20,29 +20,29 @@ const TOTALS_MAX: usize = 512;
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct CallHistory {
     #[prost(string, tag = "1")]
-    pub(super) workspace: String,
+    pub(crate) workspace: String,
     #[prost(string, tag = "2")]
-    pub(super) name: String,
+    pub(crate) name: String,
     /// Empty in a request for the history of this name.
     #[prost(string, tag = "3")]
-    pub(super) id: String,
+    pub(crate) id: String,
     /// Orders the sandboxes with this name.
     #[prost(uint64, tag = "4")]
-    pub(super) created_at: u64,
+    pub(crate) created_at: u64,
     /// One report per agent, the most recently updated one last.
     #[prost(message, repeated, tag = "5")]
-    pub(super) agents: Vec<v1::CallReport>,
+    pub(crate) agents: Vec<v1::CallReport>,
     /// The id of the backend that created the sandbox, or empty. It decides who may read the
     /// history after the sandbox was deleted.
     #[prost(string, tag = "6")]
-    pub(super) backend: String,
+    pub(crate) backend: String,
     /// In the response to another replica, the date from which no call was dropped here.
     #[prost(uint64, tag = "7")]
-    pub(super) known_since: u64,
+    pub(crate) known_since: u64,
 }
 
 impl CallHistory {
-    pub(super) fn for_sandbox(sandbox: &Sandbox, agents: Vec<v1::CallReport>) -> Self {
+    pub(crate) fn for_sandbox(sandbox: &Sandbox, agents: Vec<v1::CallReport>) -> Self {
         Self {
             workspace: sandbox.workspace.to_string(),
             name: sandbox.name.to_string(),
@@ -56,7 +56,7 @@ impl CallHistory {
 
     /// Adds the calls of `other`. The history of a later sandbox with the same name replaces this
     /// one.
-    pub(super) fn merge(&mut self, other: Self) {
+    pub(crate) fn merge(&mut self, other: Self) {
         if other.id != self.id {
             if (other.created_at, &other.id) > (self.created_at, &self.id) {
                 *self = other;
@@ -103,7 +103,7 @@ impl CallHistory {
     }
 
     /// An estimate of its memory in bytes.
-    pub(super) fn size(&self) -> usize {
+    pub(crate) fn size(&self) -> usize {
         let agent_size = |agent: &v1::CallReport| {
             size_of::<v1::CallReport>()
                 + agent.calls.len() * size_of::<v1::Call>()

@@ -16,7 +16,7 @@ const SHARING_MAX: usize = 1_024;
 
 /// The calls that one replica knows.
 pub(crate) struct CallRecords {
-    pub(super) store: Arc<Mutex<CallStore>>,
+    pub(crate) store: Arc<Mutex<CallStore>>,
     pub(super) sharing: Arc<Semaphore>,
 }
 
@@ -48,6 +48,6 @@ impl CallRecords {
     }
 }
 
-pub(super) fn lock(store: &Mutex<CallStore>) -> MutexGuard<'_, CallStore> {
+pub(crate) fn lock(store: &Mutex<CallStore>) -> MutexGuard<'_, CallStore> {
     store.lock().unwrap_or_else(PoisonError::into_inner)
 }

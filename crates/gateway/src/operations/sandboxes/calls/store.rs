@@ -12,7 +12,7 @@ const BYTES_MAX: usize = 32 << 20;
 /// Workspace and name of a sandbox.
 type SandboxName = (String, String);
 
-pub(super) struct CallStore {
+pub(crate) struct CallStore {
     /// The key of each history in `by_age`.
     keys: HashMap<SandboxName, u64>,
     /// The key is the value of `reports` at the last update, so the least recently updated history
@@ -76,7 +76,7 @@ impl CallStore {
 
     /// The history with the workspace and the name of `wanted`, and its `known_since`. It has no
     /// id if there is none.
-    pub(super) fn get(&self, wanted: &CallHistory) -> CallHistory {
+    pub(crate) fn get(&self, wanted: &CallHistory) -> CallHistory {
         let key = self.keys.get(&name(wanted));
         match key.and_then(|key| self.by_age.get(key)) {
             Some(entry) => CallHistory {

@@ -13,15 +13,14 @@ use evermint_core::provider::Sandbox;
 use evermint_core::state::State;
 use evermint_core::suggest;
 use evermint_core::time::{CalendarMs, UnixMs};
-use evermint_core::version::Feature;
 use evermint_proto::reason::Reason;
 
-use crate::auth::caller::{Call, Permit};
+use super::Operations;
+use super::sandboxes::ownership::is_runners_own;
+use crate::auth::caller::Permit;
 use crate::auth::roles::{Role, RoleTarget, Roles};
 use crate::auth::sandbox_token::{LIFETIME_MAX, RENEWABLE};
 use crate::error::{self, Error};
-use crate::operations::Operations;
-use crate::operations::sandboxes::ownership::is_runners_own;
 
 /// The most objects in one command, which keeps it short to apply.
 const BATCH: usize = 500;
@@ -41,7 +40,7 @@ pub(crate) struct Entry {
     pub(crate) kind: &'static str,
     pub(crate) workspace: Option<Workspace>,
     pub(crate) name: Name,
-    suspension: Option<Suspension>,
+    pub(crate) suspension: Option<Suspension>,
     /// The holders who were removed or lack the role for it, or because of whom it is suspended.
     pub(crate) former_holders: BTreeSet<Name>,
     /// When its login ends, if that is soon.
@@ -96,40 +95,8 @@ impl Decision {
 }
 
 impl Operations {
-    /// The objects that need attention, with the reason.
-    pub(crate) fn access(&self, call: &Call) -> Result<Vec<(Entry, AccessState)>, Error> {
-        call.require(Role::Admin, RoleTarget::Everywhere)?;
-        let entries = self.entries().into_iter();
-        Ok(Vec::from_iter(
-            entries.filter_map(|e| e.state().map(|state| (e, state))),
-        ))
-    }
-
-    /// Resumes the `named` objects, or without any those that only a restore has suspended. Returns
-    /// their number, and that of the objects that stay suspended.
-    pub(crate) async fn resume_access(
-        &self,
-        call: &Call,
-        named: &BTreeSet<String>,
-    ) -> Result<(usize, usize), Error> {
-        let permit = call.require(Role::Admin, RoleTarget::Everywhere)?;
-        self.require_feature(Feature::Custody)?;
-        self.replica.catch_up().await?;
-        let entries = self.entries();
-        check_names("objects", named, &entries)?;
-
-        let suspended = entries.iter().filter(|entry| entry.suspension.is_some());
-        let (resumed, others): (Vec<_>, Vec<_>) = suspended.partition(|entry| {
-            named.contains(&entry.object())
-                || (named.is_empty() && entry.state() == Some(AccessState::Restored))
-        });
-        self.change_custody(&permit, &resumed, CustodyChange::Resume)
-            .await?;
-        Ok((resumed.len(), others.len()))
-    }
-
     /// Refuses a misspelled name before anything changes, because its object would be suspended.
-    pub(super) async fn check_decision(&self, decision: &Decision) -> Result<(), Error> {
+    pub(crate) async fn check_decision(&self, decision: &Decision) -> Result<(), Error> {
         if decision.keep.is_empty() {
             return Ok(());
         }
@@ -143,7 +110,7 @@ impl Operations {
     ///
     /// # Errors
     /// `FAILED_PRECONDITION` if one of them still works, and there is no decision.
-    pub(super) async fn settle_leftovers(
+    pub(crate) async fn settle_leftovers(
         &self,
         permit: &Permit,
         person: &Name,
@@ -178,7 +145,7 @@ impl Operations {
     }
 
     /// Returns the position of the last command, or 0 without any.
-    async fn change_custody(
+    pub(crate) async fn change_custody(
         &self,
         permit: &Permit,
         entries: &[&Entry],
@@ -196,7 +163,7 @@ impl Operations {
     }
 
     /// Every object, people first.
-    fn entries(&self) -> Vec<Entry> {
+    pub(crate) fn entries(&self) -> Vec<Entry> {
         let (state, now, wall) = (self.state(), self.replica.now(), self.replica.view.wall());
         let entry = |held, kind, workspace: Option<&Workspace>, name: &Name, custody: &Custody| {
             let is_former = |holder: &&Holder| {
@@ -316,7 +283,7 @@ fn end_of_renewals(sandbox: &Sandbox, now: UnixMs) -> Option<CalendarMs> {
     in_use.map(|end| end.issued + RENEWABLE).min()
 }
 
-fn check_names<'a>(
+pub(crate) fn check_names<'a>(
     field: &str,
     named: impl IntoIterator<Item = &'a String>,
     entries: &[Entry],
