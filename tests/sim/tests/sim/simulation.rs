@@ -1,5 +1,5 @@
-//! Runs many seeds. `SEEDS=1000000` sets their number; `SEED=7` runs one seed and prints its
-//! result.
+//! Runs many seeds. `SEEDS=1000000` sets their number, and `FIRST_SEED` the first one. `SEED=7` runs
+//! one seed and prints its result.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -101,7 +101,7 @@ fn number(variable: &str) -> Option<u64> {
 fn every_promise_holds_in_every_seed() {
     let (first, count) = match number("SEED") {
         Some(seed) => (seed, 1),
-        None => (0, number("SEEDS").unwrap_or(SEEDS)),
+        None => (number("FIRST_SEED").unwrap_or(0), number("SEEDS").unwrap_or(SEEDS)),
     };
     let next = AtomicU64::new(first);
     let found: Mutex<Option<Box<Failure>>> = Mutex::new(None);
@@ -140,7 +140,7 @@ fn every_promise_holds_in_every_seed() {
     }
     let (coverage, events) = totals.into_inner().unwrap();
     println!("{count} seeds, {events} events\n{coverage}");
-    if count >= COVERING_SEEDS {
+    if first == 0 && count >= COVERING_SEEDS {
         for what in REACHED {
             assert!(coverage.0.contains_key(what), "never reached: {what}");
         }
