@@ -164,14 +164,8 @@ impl Authenticator {
         let admin = self.methods.admin.as_ref();
         if let Some(login) = admin.and_then(|admin| admin.log_in(token)) {
             return Ok(Caller::Operator(Arc::new(Operator {
-                subject: "admin".to_owned(),
-                display_name: String::new(),
-                method: AuthMethod::AdminToken,
-                roles: Roles::admin(),
-                scopes: None,
-                expires_at: None,
                 admin_token: Some(login),
-                person: None,
+                ..Operator::new(AuthMethod::AdminToken, "admin".to_owned(), Roles::admin())
             })));
         }
 
@@ -235,19 +229,13 @@ impl Authenticator {
                 .ok_or(refused);
         };
 
-        let workload = match as_workload(&operator, wanted) {
-            Some(wanted) => {
-                self.issuers
-                    .identify(&*self.replica.view, token, &wanted, from)
-                    .await
-            }
-            None => Ok(None),
-        };
-
-        Ok(workload
-            .ok()
-            .flatten()
-            .unwrap_or(Caller::Operator(operator)))
+        let view = &*self.replica.view;
+        if let Some(wanted) = as_workload(&operator, wanted)
+            && let Ok(Some(workload)) = self.issuers.identify(view, token, &wanted, from).await
+        {
+            return Ok(workload);
+        }
+        Ok(Caller::Operator(operator))
     }
 
     /// Identifies a workload. Before a client is refused, the replica catches up with the leader:
@@ -266,13 +254,14 @@ impl Authenticator {
         let is_refused = found
             .as_ref()
             .map_or_else(|e| e.code() == Code::Unauthenticated, Option::is_none);
-        if is_refused && matches!(wanted.purpose, Purpose::Token | Purpose::Backend) {
-            self.replica.catch_up_if_possible().await?;
-            found = identify().await;
-        } else if is_refused && wanted.purpose == Purpose::Bundle {
-            // A refusal ends the access of a running program, so only a replica that has caught up
-            // may refuse.
-            self.replica.catch_up().await?;
+        if is_refused {
+            match wanted.purpose {
+                Purpose::Token | Purpose::Backend => self.replica.catch_up_if_possible().await?,
+                // A refusal ends the access of a running program, so only a replica that has caught
+                // up may refuse.
+                Purpose::Bundle => self.replica.catch_up().await?,
+                Purpose::OAuth | Purpose::Other => return found,
+            }
             found = identify().await;
         }
         found

@@ -88,31 +88,36 @@ pub enum AuthMethod {
 }
 
 impl Operator {
+    /// An operator whose login does not expire, and has no scopes.
+    pub(crate) fn new(method: AuthMethod, subject: String, roles: Roles) -> Self {
+        Self {
+            subject,
+            display_name: String::new(),
+            method,
+            roles,
+            scopes: None,
+            expires_at: None,
+            admin_token: None,
+            person: None,
+        }
+    }
+
     /// The operator that a certificate names; `None` if it contains no name.
     pub(crate) fn from_certificate(der: &[u8], rules: &[RoleRule]) -> Option<Self> {
         let (names, expires_at) = certificate::read(der)?;
+        let roles = Roles::granted(rules, &names);
         Some(Self {
-            subject: names.first()?.clone(),
-            display_name: String::new(),
-            method: AuthMethod::Certificate,
-            roles: Roles::granted(rules, &names),
-            scopes: None,
             expires_at: Some(expires_at),
-            admin_token: None,
-            person: None,
+            ..Self::new(AuthMethod::Certificate, names.first()?.clone(), roles)
         })
     }
 
     pub(super) fn from_person(person: Arc<Person>) -> Self {
+        let (name, roles) = (person.name.to_string(), Roles::from_person(&person));
         Self {
-            subject: person.name.to_string(),
-            display_name: String::new(),
-            method: AuthMethod::Person,
-            roles: Roles::from_person(&person),
-            scopes: None,
             expires_at: Some(person.expires_at),
-            admin_token: None,
             person: Some(person),
+            ..Self::new(AuthMethod::Person, name, roles)
         }
     }
 }

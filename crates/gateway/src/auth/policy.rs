@@ -129,42 +129,30 @@ pub(crate) fn method(path: &str) -> Option<&'static MethodPolicy> {
 /// # Errors
 /// `PERMISSION_DENIED`.
 pub(crate) fn check(method: &MethodPolicy, caller: &Caller) -> Result<(), Error> {
+    use AllowedCallers::{Agent, Anyone, BackendOr, ClientOr, Sandbox, SandboxOr};
+
     match (caller, method.callers) {
-        (_, AllowedCallers::Anyone)
-        | (Caller::Sandbox(_), AllowedCallers::Sandbox | AllowedCallers::SandboxOr(_))
-        | (Caller::Client(_) | Caller::Anyone, AllowedCallers::ClientOr(_))
-        | (
-            Caller::Anyone,
-            AllowedCallers::Operator(_)
-            | AllowedCallers::SandboxOr(_)
-            | AllowedCallers::BackendOr(_)
-            | AllowedCallers::Agent,
-        ) => Ok(()),
-        (Caller::Client(client), AllowedCallers::BackendOr(_))
-            if client.config.backend.is_some() =>
-        {
-            Ok(())
-        }
-        (Caller::Client(client), AllowedCallers::Agent) if client.config.agent => Ok(()),
-        (_, AllowedCallers::Agent) => {
-            Err(error::denied("only a shared agent may call this method"))
-        }
+        (_, Anyone)
+        | (Caller::Sandbox(_), Sandbox | SandboxOr(_))
+        | (Caller::Client(_), ClientOr(_))
+        | (Caller::Anyone, Agent) => Ok(()),
+        (Caller::Client(client), BackendOr(_)) if client.config.backend.is_some() => Ok(()),
+        (Caller::Client(client), Agent) if client.config.agent => Ok(()),
+        (_, Agent) => Err(error::denied("only a shared agent may call this method")),
         (Caller::Client(_), _) => Err(client_denied()),
-        (
-            Caller::Sandbox(_),
-            AllowedCallers::Operator(_)
-            | AllowedCallers::ClientOr(_)
-            | AllowedCallers::BackendOr(_),
-        ) => Err(error::denied("sandbox principals may not call this method")),
-        (Caller::Anyone | Caller::Operator(_), AllowedCallers::Sandbox) => {
+        (Caller::Sandbox(_), _) => {
+            Err(error::denied("sandbox principals may not call this method"))
+        }
+        (Caller::Anyone | Caller::Operator(_), Sandbox) => {
             Err(error::denied("this method requires a sandbox principal"))
         }
         (
+            Caller::Anyone,
+            AllowedCallers::Operator(_) | SandboxOr(_) | ClientOr(_) | BackendOr(_),
+        ) => Ok(()),
+        (
             Caller::Operator(operator),
-            AllowedCallers::Operator(role)
-            | AllowedCallers::SandboxOr(role)
-            | AllowedCallers::ClientOr(role)
-            | AllowedCallers::BackendOr(role),
+            AllowedCallers::Operator(role) | SandboxOr(role) | ClientOr(role) | BackendOr(role),
         ) => {
             if !has_scope(operator.scopes.as_ref(), method.scope) {
                 let message = format!("scope '{}' required", method.scope);

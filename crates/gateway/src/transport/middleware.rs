@@ -146,14 +146,11 @@ impl Middleware {
             *request.body_mut() = Body::from(read);
         }
 
+        let (authenticator, headers) = (&self.authenticator, request.headers());
         let caller = match method.callers {
             AllowedCallers::Anyone => Caller::Anyone,
             AllowedCallers::Agent => {
-                Box::pin(
-                    self.authenticator
-                        .identify_agent(&credentials, request.headers()),
-                )
-                .await?
+                Box::pin(authenticator.identify_agent(&credentials, headers)).await?
             }
             AllowedCallers::ClientOr(_) => {
                 wanted.purpose = Purpose::Token;
@@ -175,16 +172,12 @@ impl Middleware {
                 caller
             }
             AllowedCallers::SandboxOr(_) if credentials.sandbox_secret().is_some() => {
-                Box::pin(
-                    self.authenticator
-                        .identify_through_agent(&credentials, request.headers()),
-                )
-                .await?
+                Box::pin(authenticator.identify_through_agent(&credentials, headers)).await?
             }
             _ if matches!(credentials.basic(), Ok(Some(_))) => {
                 return Err(self.refusal_of_client(&credentials, &wanted).await);
             }
-            _ => self.authenticator.identify(&credentials, &wanted).await?,
+            _ => authenticator.identify(&credentials, &wanted).await?,
         };
         Ok((method, caller))
     }
@@ -248,11 +241,8 @@ impl Middleware {
         }
         let time = self.bounds.request_time;
         let body = if method.callers == AllowedCallers::Anyone {
-            Body::from(
-                self.anonymous
-                    .read(body, anonymous::REQUEST_MAX, time)
-                    .await?,
-            )
+            let read = self.anonymous.read(body, anonymous::REQUEST_MAX, time);
+            Body::from(read.await?)
         } else if method.path == policy::FOLLOW_PATH {
             head.extensions.insert(Arc::clone(&self.denied_calls));
             body

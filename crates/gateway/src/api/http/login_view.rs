@@ -126,14 +126,8 @@ impl View {
         if let Some(first) = detail.get_mut(..1) {
             first.make_ascii_uppercase();
         }
-        self.page(
-            status,
-            title,
-            Content::Failure {
-                summary,
-                detail: Some(detail),
-            },
-        )
+        let detail = Some(detail);
+        self.page(status, title, Content::Failure { summary, detail })
     }
 
     pub(super) fn busy(&self) -> Response {

@@ -178,11 +178,7 @@ impl TokenRequest {
             });
         };
 
-        let scope = if field == "scope" {
-            None
-        } else {
-            form.text("scope")
-        };
+        let scope = form.text("scope").filter(|_| field != "scope");
         let by_scope = scope.and_then(|scope| name("scope", scope.trim()).ok());
         Ok(Self {
             login,

@@ -6,11 +6,10 @@
 use std::time::Duration;
 
 use evermint_core::time::{CalendarMs, millis};
-use evermint_proto::reason::Reason;
 use jsonwebtoken::{Algorithm, Validation};
 use serde_json::{Map, Value};
 
-use crate::auth::identity::jwks::{Keys, NoKey, PublicKey, RETRY_AFTER, is_allowed};
+use crate::auth::identity::jwks::{Keys, PublicKey, is_allowed};
 use crate::auth::sandbox_token::TokenError;
 use crate::error::{self, Error};
 
@@ -80,14 +79,7 @@ impl Keys {
             return Err(invalid());
         }
 
-        let key = self.find(&kid).await.map_err(|no_key| match no_key {
-            NoKey::Unknown => invalid(),
-            NoKey::Unreachable => {
-                let message =
-                    "cannot fetch the keys of the OpenID provider; see this replica's log";
-                error::new(Reason::NoOidcKeys, message).retry(RETRY_AFTER)
-            }
-        })?;
+        let key = self.find(&kid).await?;
         verify(token, header.alg, &key, expected, now)
     }
 }

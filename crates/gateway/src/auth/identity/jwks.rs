@@ -5,11 +5,12 @@
 //! While the provider is down, cached keys stay valid for [`KEEP`] after the last successful fetch.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use evermint_proto::reason::Reason;
 use evermint_runtime::incidents::Incident;
 use jsonwebtoken::jwk::{Jwk, PublicKeyUse};
 use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey};
@@ -19,12 +20,13 @@ use tokio::sync::Mutex;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use crate::error::{self, Error};
 use crate::ports::Web;
 
 /// How long cached keys stay valid while the provider cannot be reached.
 pub const KEEP: Duration = Duration::from_secs(24 * 3_600);
 /// Shortest time between two fetches that unknown keys cause.
-pub(crate) const RETRY_AFTER: Duration = Duration::from_secs(10);
+const RETRY_AFTER: Duration = Duration::from_secs(10);
 /// How long a call waits for the renewal of keys that are still valid.
 const RENEWAL_WAIT: Duration = Duration::from_secs(1);
 /// Maximum number of cached keys per provider.
@@ -117,15 +119,6 @@ fn normalize_numbers(jwk: &mut Value) {
     }
 }
 
-/// Why a key was not found.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum NoKey {
-    /// The provider has no key of this id.
-    Unknown,
-    /// The provider cannot be reached.
-    Unreachable,
-}
-
 /// Why the keys of a provider cannot be fetched or used.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum KeyFetchError {
@@ -181,7 +174,7 @@ impl Keys {
 
     /// Returns the key with this id. An unknown one causes a fetch, at most once in
     /// [`RETRY_AFTER`].
-    pub(crate) async fn find(&self, kid: &str) -> Result<Arc<PublicKey>, NoKey> {
+    pub(crate) async fn find(&self, kid: &str) -> Result<Arc<PublicKey>, Error> {
         if let Some(key) = self.cached(kid) {
             return Ok(key);
         }
@@ -198,8 +191,12 @@ impl Keys {
 
         match self.cached(kid) {
             Some(key) => Ok(key),
-            None if last.succeeded => Err(NoKey::Unknown),
-            None => Err(NoKey::Unreachable),
+            None if last.succeeded => Err(error::unauthenticated("invalid token")),
+            None => {
+                let message =
+                    "cannot fetch the keys of the OpenID provider; see this replica's log";
+                Err(error::new(Reason::NoOidcKeys, message).retry(RETRY_AFTER))
+            }
         }
     }
 
@@ -226,10 +223,7 @@ impl Keys {
     /// Fetches the keys again if they are older than their TTL: for providers without
     /// [`follow`](Self::follow). One caller does it; the others use the cached keys.
     pub(crate) async fn renew(self: &Arc<Self>) {
-        let fetched = {
-            let cache = self.cache.read().unwrap_or_else(PoisonError::into_inner);
-            cache.fetched
-        };
+        let fetched = self.cache().fetched;
         if fetched.is_none_or(|at| at.elapsed() < self.ttl) {
             return;
         }
@@ -246,8 +240,12 @@ impl Keys {
         let _ = tokio::time::timeout(RENEWAL_WAIT, renewal).await;
     }
 
+    fn cache(&self) -> RwLockReadGuard<'_, KeyCache> {
+        self.cache.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn cached(&self, kid: &str) -> Option<Arc<PublicKey>> {
-        let cache = self.cache.read().unwrap_or_else(PoisonError::into_inner);
+        let cache = self.cache();
         let is_valid = cache
             .fetched
             .is_some_and(|at| at.elapsed() < KEEP.max(self.ttl));

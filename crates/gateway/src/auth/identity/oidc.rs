@@ -104,15 +104,11 @@ impl OidcVerifier {
             .iter()
             .flat_map(|claim| claims.values(claim, false));
         let name = names.find(|name| !name.is_empty() && !name.contains(char::is_control));
+        let roles = Roles::granted(&self.oidc.roles, &values);
         Ok(Operator {
-            subject: subject.to_owned(),
             display_name: name.filter(|name| name != subject).unwrap_or_default(),
-            method: AuthMethod::Oidc,
-            roles: Roles::granted(&self.oidc.roles, &values),
-            scopes: None,
             expires_at: Some(claims.expires_at),
-            admin_token: None,
-            person: None,
+            ..Operator::new(AuthMethod::Oidc, subject.to_owned(), roles)
         })
     }
 }

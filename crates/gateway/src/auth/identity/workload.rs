@@ -152,14 +152,9 @@ impl Issuers {
         let caller = match (as_client, &sandboxes[..]) {
             (Ok(client), _) => Caller::Client(client),
             (Err(_), [sandbox]) => {
-                let issued = claims.issued_at();
-                let end = claims.expires_at;
-                Caller::Sandbox(SandboxClaims::from_identity(
-                    sandbox,
-                    view.wall(),
-                    issued,
-                    end,
-                )?)
+                let (issued, end) = (claims.issued_at(), claims.expires_at);
+                let claims = SandboxClaims::from_identity(sandbox, view.wall(), issued, end)?;
+                Caller::Sandbox(claims)
             }
             (Err(_), [_, _, ..]) if clients.is_empty() => {
                 return Err(error::unauthenticated(
