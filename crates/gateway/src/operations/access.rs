@@ -165,15 +165,20 @@ impl Operations {
     /// Every object, people first.
     pub(crate) fn entries(&self) -> Vec<Entry> {
         let (state, now, wall) = (self.state(), self.replica.now(), self.replica.view.wall());
-        let entry = |held, kind, workspace: Option<&Workspace>, name: &Name, custody: &Custody| {
+        let entry = |held: Held, workspace: Option<&Workspace>, name: &Name, custody: &Custody| {
             let is_former = |holder: &&Holder| {
                 holder.is_suspended || has_left(&state, &held, workspace, holder, now)
             };
             let former_holders = custody.holders.iter().filter(is_former);
             Entry {
                 former_holders: former_holders.map(|holder| holder.person.clone()).collect(),
+                kind: match held {
+                    Held::Person(_) => "person",
+                    Held::Client(_) => "client",
+                    Held::Sandbox(_) => "sandbox",
+                    Held::Webhook(_) => "webhook",
+                },
                 held,
-                kind,
                 workspace: workspace.cloned(),
                 name: name.clone(),
                 suspension: custody.suspension(),
@@ -186,23 +191,11 @@ impl Operations {
         let people = state.people.values().map(|p| Entry {
             suspension: p.suspension(),
             ends_at: if_soon(Some(p.expires_at)),
-            ..entry(
-                Held::Person(p.name.clone()),
-                "person",
-                None,
-                &p.name,
-                &p.custody,
-            )
+            ..entry(Held::Person(p.name.clone()), None, &p.name, &p.custody)
         });
         let clients = state.clients.values().map(|c| Entry {
             ends_at: if_soon(unplanned_end(c).map(|end| state.date(end))),
-            ..entry(
-                Held::Client(c.id),
-                "client",
-                Some(&c.workspace),
-                &c.name,
-                &c.custody,
-            )
+            ..entry(Held::Client(c.id), Some(&c.workspace), &c.name, &c.custody)
         });
         let sandboxes = state
             .sandboxes
@@ -210,23 +203,10 @@ impl Operations {
             .filter(|s| !s.is_expired(now))
             .map(|s| Entry {
                 ends_at: if_soon(end_of_renewals(s, now)),
-                ..entry(
-                    Held::Sandbox(s.id),
-                    "sandbox",
-                    Some(&s.workspace),
-                    &s.name,
-                    &s.custody,
-                )
+                ..entry(Held::Sandbox(s.id), Some(&s.workspace), &s.name, &s.custody)
             });
-        let webhooks = (state.webhooks.all.values()).map(|w| {
-            entry(
-                Held::Webhook(w.id),
-                "webhook",
-                Some(&w.workspace),
-                &w.name,
-                &w.custody,
-            )
-        });
+        let webhooks = (state.webhooks.all.values())
+            .map(|w| entry(Held::Webhook(w.id), Some(&w.workspace), &w.name, &w.custody));
         people
             .chain(clients)
             .chain(sandboxes)

@@ -17,13 +17,13 @@ use evermint_core::command::Command;
 use evermint_core::id::{CredentialKey, Name, Workspace};
 use evermint_core::provider::{Labels, Provider};
 use evermint_core::secret::Secret;
-use zeroize::Zeroizing;
 
 use super::Operations;
 use crate::auth::caller::{Call, Permit};
 use crate::auth::identity::identity_rules;
 use crate::auth::roles::Role;
 use crate::error::{self, Error};
+use crate::operations::login::steps::random;
 
 /// Prefix that identifies client secrets, also for secret scanners.
 pub(crate) const SECRET_PREFIX: &str = "evermint-client-";
@@ -143,9 +143,7 @@ impl Operations {
 
 /// A new secret with 256 random bits, and its stored form.
 pub(crate) fn generate_secret(prefix: &str) -> Result<(Secret, ClientSecret), Error> {
-    let mut random = Zeroizing::new([0; 32]);
-    aws_lc_rs::rand::fill(&mut *random)
-        .map_err(|_| error::internal("the system provides no random numbers"))?;
+    let random = random::<32>()?;
     let mut text = String::with_capacity(prefix.len() + 2 * random.len());
     text.push_str(prefix);
     for byte in *random {

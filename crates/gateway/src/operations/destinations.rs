@@ -26,6 +26,7 @@ use super::plan::diff::stopped_route;
 use super::{Operations, Written};
 use crate::auth::caller::{Call, Permit};
 use crate::error::{self, Error};
+use crate::operations::connectors::user_keys::would_describe;
 
 /// Maximum number of credentials that the response to a change of profiles lists.
 const LISTED_MAX: usize = 100;
@@ -141,13 +142,6 @@ impl Moves {
             self.destinations.push(destination_change(provider, pair));
         }
         pairs
-    }
-
-    /// Records the hosts of the credentials that only `after` has.
-    pub(super) fn describe_new_credentials(&mut self, before: &Draft<'_>, after: &Draft<'_>) {
-        let old_keys = &before.provider().credentials;
-        let new = new_credentials(old_keys, after.provider(), &after.destinations());
-        self.destinations.extend(new);
     }
 
     /// Warns about each of the `declared` routes that is stopped both before and after a change.
@@ -299,21 +293,10 @@ impl Operations {
         let mut moves = Moves::default();
         for provider in state.named_providers() {
             let mut profiles = profiles.iter();
-            let Some(new) = profiles.find(|new| new.id.as_str() == provider.kind.as_str()) else {
+            let Some(new) = profiles.find(|new| would_describe(&state, scope, new, provider))
+            else {
                 continue;
             };
-
-            // A platform profile does not affect a provider whose workspace has its own profile
-            // with that id.
-            let uses_it = match scope {
-                Scope::Platform => self
-                    .profile_of(provider)
-                    .is_none_or(|old| old.is_platform_wide()),
-                Scope::Workspace(workspace) => *workspace == provider.workspace,
-            };
-            if !uses_it {
-                continue;
-            }
 
             let before = Draft::in_state(&state, self.catalog(), provider);
             let mut after = before.clone();

@@ -188,11 +188,16 @@ impl Operations {
         if self.replica.reach(position).await.is_err() {
             return Err(error::not_applied_yet(position));
         }
-        Ok(Written {
-            position,
+        Ok(self.written(result, position))
+    }
+
+    /// The `result` of a change at `position`, which this replica has applied.
+    fn written<T>(&self, result: T, position: Position) -> Written<T> {
+        Written {
             result,
+            position,
             state: self.state(),
-        })
+        }
     }
 
     /// Like [`propose`](Self::propose), with no change if there is no command.
@@ -201,15 +206,10 @@ impl Operations {
         permit: &Permit,
         command: Option<Command>,
     ) -> Result<Written<bool>, Error> {
-        if let Some(command) = command {
-            return self.propose(permit, command).await;
+        match command {
+            Some(command) => self.propose(permit, command).await,
+            None => Ok(self.written(false, self.state().meta.position)),
         }
-        let state = self.state();
-        Ok(Written {
-            result: false,
-            position: state.meta.position,
-            state,
-        })
     }
 
     /// Calls `find` on every new state until it returns something. `None` if `until` passes or the

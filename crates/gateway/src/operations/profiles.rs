@@ -23,6 +23,7 @@ use super::{Operations, Written};
 use crate::auth::caller::Call;
 use crate::auth::roles::Role;
 use crate::error::{self, Error};
+use crate::operations::connectors::user_keys::would_describe;
 
 /// Maximum number of effects that are reported for one profile.
 const EFFECTS_MAX: usize = 16;
@@ -40,6 +41,17 @@ pub(crate) struct ProfileFinding {
     /// The id of the profile; empty if it has none.
     pub(crate) profile: String,
     pub(crate) finding: Finding,
+}
+
+impl ProfileFinding {
+    /// A finding about `texts` as a whole.
+    fn general(texts: &[ProfileText], severity: Severity, message: &str) -> Self {
+        Self {
+            source: texts.first().map(|t| t.source.clone()).unwrap_or_default(),
+            profile: String::new(),
+            finding: Finding::new(severity, "", message),
+        }
+    }
 }
 
 /// The result of storing some texts.
@@ -66,11 +78,7 @@ impl<T> Imported<T> {
         moves: Moves,
     ) -> Self {
         for warning in moves.warnings.iter().take(EFFECTS_MAX) {
-            findings.push(ProfileFinding {
-                source: texts.first().map(|t| t.source.clone()).unwrap_or_default(),
-                profile: String::new(),
-                finding: Finding::new(Severity::Warning, "", warning),
-            });
+            findings.push(ProfileFinding::general(texts, Severity::Warning, warning));
         }
         Self {
             written: Some(written),
@@ -209,44 +217,28 @@ impl Operations {
             .filter(|p| p.kind.as_str() == new.id.as_str())
         {
             // Skip the providers that would not use `new`, and those whose profile stays the same.
-            let old = self.profile_of(provider).filter(|old| match scope {
-                Scope::Platform => old.is_platform_wide(),
-                Scope::Workspace(workspace) => *workspace == provider.workspace,
-            });
-            let Some(old) = old
-                .as_ref()
-                .map(CatalogEntry::profile)
-                .filter(|old| *old != new)
-            else {
+            let found = self.profile_of(provider);
+            let Some(old) = found.as_ref().map(CatalogEntry::profile) else {
                 continue;
             };
+            if old == new || !would_describe(&state, scope, new, provider) {
+                continue;
+            }
 
             for route in broken_routes(&state, (old, provider), (new, provider)) {
-                effects.push((
-                    Severity::Error,
-                    format!(
-                        "{}; use another id, or change or delete the route first",
-                        route.warning
-                    ),
-                ));
+                let remedy = "use another id, or change or delete the route first";
+                effects.push((Severity::Error, format!("{}; {remedy}", route.warning)));
             }
 
             let lost = state
                 .credentials_of(provider)
                 .filter(|c| old.spec_of(c).is_some() && new.spec_of(c).is_none());
             let lost = lost.map(|c| format!("the profile lacks the strategy of {}", c.id.key));
-            for problem in lost.chain(
-                new.check_config(&provider.config)
-                    .iter()
-                    .map(ToString::to_string),
-            ) {
-                effects.push((
-                    Severity::Warning,
-                    format!(
-                        "{}/{} does not fit: {problem}",
-                        provider.workspace, provider.name
-                    ),
-                ));
+            let invalid = new.check_config(&provider.config);
+            for problem in lost.chain(invalid.iter().map(ToString::to_string)) {
+                let (workspace, name) = (&provider.workspace, &provider.name);
+                let warning = format!("{workspace}/{name} does not fit: {problem}");
+                effects.push((Severity::Warning, warning));
             }
 
             // If there are too many, keep the errors.
@@ -319,11 +311,9 @@ impl Operations {
             .any(|found| found.finding.severity == Severity::Error);
         if !has_errors && profiles.is_empty() {
             has_errors = true;
-            findings.push(ProfileFinding {
-                source: texts.first().map(|t| t.source.clone()).unwrap_or_default(),
-                profile: String::new(),
-                finding: Finding::new(Severity::Error, "", "there is no profile in it"),
-            });
+            let finding =
+                ProfileFinding::general(texts, Severity::Error, "there is no profile in it");
+            findings.push(finding);
         }
 
         ReviewedProfiles {

@@ -95,9 +95,8 @@ impl Operations {
             moves.warn_of_stopped_routes(&draft, &draft, &[new.name.clone()].into());
         }
 
-        let state = self.state();
         let result = StoredRoute {
-            route: state.routes.get(&key).cloned(),
+            route: self.state().routes.get(&key).cloned(),
             problem: planned.problem,
             replaced,
             warnings: [planned.warnings, moves.warnings].concat(),
@@ -105,11 +104,7 @@ impl Operations {
             is_doubtful: planned.is_doubtful,
             destinations: moves.destinations,
         };
-        Ok(Written {
-            result,
-            position,
-            state,
-        })
+        Ok(self.written(result, position))
     }
 
     /// Runs `attempt`, and runs it again on a newer state whenever it conflicts with another change

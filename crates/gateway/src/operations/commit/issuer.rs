@@ -36,23 +36,17 @@ const LOGIN_WAIT: Duration = Duration::from_secs(15);
 
 const PROJECT: &str = "project_id";
 
-/// Whether the issuer's responses have added something to a change.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Check {
-    Unchanged,
-    Amended,
-}
-
 impl Operations {
-    /// Probes new material, and exchanges the code of a login if the material has one.
+    /// Probes new material, and exchanges the code of a login if the material has one. Returns
+    /// whether the issuer's responses have added something to the change.
     pub(super) async fn check_with_issuer(
         &self,
         change: &mut ProviderChange,
         planned: &Planned,
         verification: Verification,
-    ) -> Result<Check, Error> {
+    ) -> Result<bool, Error> {
         if self.is_copy() || planned.refreshes.is_empty() {
-            return Ok(Check::Unchanged);
+            return Ok(false);
         }
 
         let checks = async {
@@ -60,21 +54,21 @@ impl Operations {
                 .probe_new_material(change, planned, verification)
                 .await?;
             let exchanged = self.exchange_code(change, planned).await?;
-            Ok(probed.max(exchanged))
+            Ok(probed || exchanged)
         };
         let checked = self.shutdown.run_until_cancelled(checks).await;
         checked.unwrap_or_else(|| Err(error::shutting_down()))
     }
 
-    /// Probes each refresh that has new material, as far as `verification` asks for it. Adds the
-    /// Google project to the change if a probe has found it.
+    /// Probes each refresh that has new material, as far as `verification` asks for it. Returns
+    /// whether a probe has found the Google project, which it then adds to the change.
     async fn probe_new_material(
         &self,
         change: &mut ProviderChange,
         planned: &Planned,
         verification: Verification,
-    ) -> Result<Check, Error> {
-        let mut check = Check::Unchanged;
+    ) -> Result<bool, Error> {
+        let mut is_amended = false;
         for refresh in &planned.refreshes {
             let config = &refresh.plan.config;
             let project = self.missing_project(planned, config);
@@ -100,20 +94,20 @@ impl Operations {
             {
                 change.config.insert(key.default_mark(), found.clone());
                 change.config.insert(key.name, found);
-                check = Check::Amended;
+                is_amended = true;
             }
         }
-        Ok(check)
+        Ok(is_amended)
     }
 
     /// Exchanges the authorization code of a login, and adds the issuer's response to the change.
     /// The code comes in place of a refresh token, so any new refresh token is passed to the
-    /// prober, which recognizes a code.
+    /// prober, which recognizes a code. Returns whether there was one.
     async fn exchange_code(
         &self,
         change: &mut ProviderChange,
         planned: &Planned,
-    ) -> Result<Check, Error> {
+    ) -> Result<bool, Error> {
         let refresh = planned.login_refresh()?;
         let may_be_code = refresh.token == Token::New
             && refresh.plan.config.strategy.consumes_material()
@@ -121,28 +115,22 @@ impl Operations {
 
         // The code of a hosted login is exchanged by the first mint instead.
         if !may_be_code || change.deferred.is_some() {
-            return Ok(Check::Unchanged);
+            return Ok(false);
         }
 
+        let lookups = &planned.login.lookups;
         let mut order = order(refresh, Instant::now() + LOGIN_WAIT);
-        order
-            .config
-            .fixed_urls
-            .extend(planned.login.lookups.api_urls.clone());
-        let finished = self
-            .ports
-            .prober
-            .finish_login(order, &planned.login.lookups.wanted)
-            .await;
+        order.config.fixed_urls.extend(lookups.api_urls.clone());
+        let finished = self.ports.prober.finish_login(order, &lookups.wanted).await;
         let finished = finished.map_err(|failure| {
             error::not_written(Reason::LoginFailed, "the login did not succeed", &failure)
         })?;
         if finished.material.is_empty() {
-            return Ok(Check::Unchanged);
+            return Ok(false);
         }
 
         change.exchanged = Some(finished);
-        Ok(Check::Amended)
+        Ok(true)
     }
 
     /// Asks for a token and discards it, if that does not use up the material. An issuer that is

@@ -17,7 +17,6 @@ use evermint_proto::reason::Reason;
 use tokio::time::Instant;
 use uuid::Uuid;
 
-use self::issuer::Check;
 pub(crate) use self::outcome::PENDING;
 use self::outcome::TestOutcome;
 use super::plan::change::{ProviderChange, Subject};
@@ -123,9 +122,7 @@ impl Operations {
             .await?;
 
         // The issuer's response can add to the change, and then the plan is out of date.
-        if Box::pin(self.check_with_issuer(&mut change, &planned, verification)).await?
-            == Check::Amended
-        {
+        if Box::pin(self.check_with_issuer(&mut change, &planned, verification)).await? {
             planned = self.fresh_plan(call, subject, &change).await?;
         }
 
@@ -154,11 +151,7 @@ impl Operations {
                 TestOutcome::Rejected(cause) => return Err(rejection(&planned, &cause)),
             }
             Box::pin(self.remove_settled_note(&permit, &planned)).await;
-            return Ok(Written {
-                result: planned,
-                position,
-                state: self.state(),
-            });
+            return Ok(self.written(planned, position));
         }
     }
 
@@ -246,13 +239,9 @@ pub(crate) fn refused_with_route(name: &str, error: &Error) -> Error {
 
 /// The error for a change whose test has failed.
 fn rejection(planned: &Planned, cause: &str) -> Error {
-    let error = outcome::rejected(cause);
+    let mut message = format!("the new material did not mint, so nothing was changed: {cause}");
     if planned.provider.is_connector() {
-        error::new(
-            error.reason,
-            format!("{error}; an update with --no-check stores it without a test"),
-        )
-    } else {
-        error
+        message += "; an update with --no-check stores it without a test";
     }
+    error::new(Reason::MaterialRefused, message)
 }

@@ -7,20 +7,17 @@
 //! both are the same credential.
 
 use evermint_core::credential::{Credential, Refresh};
-use evermint_core::id::{CredentialId, Position};
+use evermint_core::id::Position;
 use evermint_core::state::State;
-use evermint_proto::reason::Reason;
 use tokio::time::Instant;
 
 use super::{Verification, Wait};
-use crate::error::{self, Error};
 use crate::operations::Operations;
 use crate::operations::plan::Planned;
 
 /// Tells a caller that a change is pending.
 pub(crate) const PENDING: &str = "the issuer has not decided on the new material yet, so the change is pending; the stored configuration stays in use until the new one has minted";
 
-#[derive(PartialEq, Eq)]
 pub(super) enum TestOutcome {
     Applied,
     Pending,
@@ -49,31 +46,12 @@ impl Operations {
         // If the same change was being tested already, its outcome counts.
         let change_at = planned.repeats.unwrap_or(position);
 
-        match self
-            .await_tests(&planned.command.awaits, change_at, until)
-            .await
-        {
-            // A caller who does not wait reads the outcome from the status, however fast the issuer
-            // was.
-            TestOutcome::Rejected(_) if !waits => TestOutcome::Pending,
-            outcome => outcome,
-        }
-    }
-
-    /// Waits for the mints of the `tested` credentials, which test the change at the position
-    /// `change_at`.
-    pub(super) async fn await_tests(
-        &self,
-        tested: &[CredentialId],
-        change_at: Position,
-        until: Instant,
-    ) -> TestOutcome {
         // A dry run never mints.
         if self.is_copy() {
             return TestOutcome::Applied;
         }
 
-        for id in tested {
+        for id in &planned.command.awaits {
             let is_amendment = self
                 .state()
                 .credentials
@@ -85,18 +63,16 @@ impl Operations {
                 None => Some(TestOutcome::Applied),
             });
 
-            let outcome = decided.await.unwrap_or(TestOutcome::Pending);
-            if outcome != TestOutcome::Applied {
-                return outcome;
+            match decided.await.unwrap_or(TestOutcome::Pending) {
+                TestOutcome::Applied => {}
+                // A caller who does not wait reads the outcome from the status, however fast the
+                // issuer was.
+                TestOutcome::Rejected(_) if !waits => return TestOutcome::Pending,
+                outcome => return outcome,
             }
         }
         TestOutcome::Applied
     }
-}
-
-pub(super) fn rejected(cause: &str) -> Error {
-    let message = format!("the new material did not mint, so nothing was changed: {cause}");
-    error::new(Reason::MaterialRefused, message)
 }
 
 fn has_amendment(credential: &Credential, change_at: Position) -> bool {

@@ -14,7 +14,6 @@ use evermint_core::credential::Credential;
 use evermint_core::granted::Granted;
 use evermint_core::id::{CredentialId, Position, ProviderId};
 use evermint_core::login_material::LoginMaterial;
-use evermint_core::profile::catalog::CatalogEntry;
 use evermint_core::provider::Provider;
 use evermint_core::secret::Secret;
 use evermint_core::spent::REFRESH_TOKEN;
@@ -61,11 +60,7 @@ impl Operations {
         let mut users_by_token = BTreeMap::new();
         let mut plan = ApplyPlan::default();
         let found = self.profile_of(&connector);
-        let rules = UserSettings::for_connector(
-            &state,
-            found.as_ref().map(CatalogEntry::profile),
-            &connector,
-        );
+        let rules = UserSettings::for_connector(&state, found.as_ref(), &connector);
         // Check and seal each grant. Problems are collected, and any one refuses the whole import.
         for (i, grant) in grants.into_iter().enumerate() {
             let field = format!("grants[{i}]");

@@ -74,13 +74,7 @@ impl Operations {
             return Some(from.since(now));
         }
 
-        // The parent's actor mints for a credential that borrows its tickets.
-        match credential.id.parent() {
-            Some(parent) if credential.borrows_tickets() => {
-                self.replica.view.announce_reader(&parent)
-            }
-            Some(_) | None => self.replica.view.announce_reader(&credential.id),
-        }
+        self.replica.view.announce_reader(&minted_by(credential));
         Some(DEMAND_INTERVAL)
     }
 
@@ -134,12 +128,7 @@ impl Operations {
         if self.replica.now() < due_at {
             return None;
         }
-        let parent = credential
-            .id
-            .parent()
-            .filter(|_| credential.borrows_tickets());
-        let minted_by = parent.as_ref().unwrap_or(&credential.id);
-        self.replica.view.why_waiting(minted_by).await
+        self.replica.view.why_waiting(&minted_by(credential)).await
     }
 
     /// The parent that has to mint before the narrowed `credential` can.
@@ -182,12 +171,8 @@ impl Operations {
             return;
         };
 
-        let mut waits = Vec::new();
-        for credential in inputs.credentials() {
-            if self.is_in_backlog(credential) {
-                waits.push(self.await_token(credential));
-            }
-        }
+        let overdue = inputs.credentials().filter(|c| self.is_in_backlog(c));
+        let waits = Vec::from_iter(overdue.map(|c| self.await_token(c)));
         futures::future::join_all(waits).await;
     }
 
@@ -236,11 +221,10 @@ impl Operations {
                 until.saturating_duration_since(Instant::now()),
             );
             let awaited = credential.filter(|c| is_worth_waiting(&state, old, c, now, left));
-            let has_time = !left.is_zero() && view.without_leader() < LEADER_WAIT;
             let Some(credential) = awaited else {
                 return;
             };
-            if !has_time {
+            if left.is_zero() || view.without_leader() >= LEADER_WAIT {
                 return;
             }
 
@@ -287,6 +271,14 @@ impl Operations {
                 }
             }
         }
+    }
+}
+
+/// The credential whose actor mints for `credential`: its parent, if it borrows tickets.
+fn minted_by(credential: &Credential) -> CredentialId {
+    match credential.id.parent() {
+        Some(parent) if credential.borrows_tickets() => parent,
+        Some(_) | None => credential.id.clone(),
     }
 }
 

@@ -15,7 +15,6 @@ use evermint_core::command::{Command, Connect, DropFailedLogin, NewRefresh};
 use evermint_core::connector::{LOGIN_SCOPE, UserId};
 use evermint_core::granted::{Granted, Scopes};
 use evermint_core::id::{CredentialId, ProviderId};
-use evermint_core::profile::catalog::CatalogEntry;
 use evermint_core::provider::Provider;
 use evermint_core::secret::Secret;
 use evermint_core::spent::REFRESH_TOKEN;
@@ -33,9 +32,9 @@ use crate::error::{self, Error};
 use crate::operations::commit::{Probe, Verification, Wait};
 use crate::operations::login::address::without_query;
 use crate::operations::login::steps::{LinkChoices, Pending, StartPage, Target};
-use crate::operations::plan::Planned;
 use crate::operations::plan::change::{ConnectorChange, Mode, ProviderChange, Subject};
 use crate::operations::plan::grant::has_refresh_token;
+use crate::operations::plan::{Planned, all_specs};
 use crate::operations::{Operations, RETRY_EVERY, Written};
 use crate::validate::{RequestValidator, entry};
 
@@ -65,11 +64,7 @@ impl Operations {
         let state = self.state();
         let found = self.profile_of(connector);
         let connection = state.connection(connector.id, &user);
-        let rules = UserSettings::for_connector(
-            &state,
-            found.as_ref().map(CatalogEntry::profile),
-            connector,
-        );
+        let rules = UserSettings::for_connector(&state, found.as_ref(), connector);
 
         // The settings: those of the link, on top of those of the user's connection.
         let mut fields = RequestValidator::default();
@@ -111,10 +106,8 @@ impl Operations {
         let more = added.iter().flat_map(Scopes::words).map(str::to_owned);
 
         // Only this scope makes such an issuer name the account, which sandboxes have to keep.
-        let specs = found.iter().flat_map(|entry| &entry.profile().credentials);
-        let usual = specs
-            .flat_map(|c| &c.refresh)
-            .flat_map(|spec| &spec.authorization_scopes);
+        let specs = found.iter().flat_map(|entry| all_specs(entry.profile()));
+        let usual = specs.flat_map(|spec| &spec.authorization_scopes);
         let more = BTreeSet::from_iter(more.chain(usual.filter(|s| *s == "openid").cloned()));
         let more = Vec::from_iter(more.into_iter().filter(|scope| !scopes.contains(scope)));
         scopes.extend(more);
@@ -148,13 +141,7 @@ impl Operations {
         connector: &Provider,
         tenant: Settings,
     ) -> Result<Planned, Error> {
-        // Plan without the caller's roles, which a client does not have. The configuration was
-        // authorized when it was stored, and this plan is never committed.
-        let configurer = Call {
-            caller: Caller::Anyone,
-            ..call.clone()
-        };
-        let subject = Subject::new(connector.workspace.clone(), connector.name.clone());
+        // The configuration was authorized when it was stored, and this plan is never committed.
         let change = ProviderChange {
             mode: Mode::BeginLogin,
             connector: Some(ConnectorChange {
@@ -163,8 +150,7 @@ impl Operations {
             }),
             ..ProviderChange::default()
         };
-        let planned = self.plan(&configurer, &subject, &change);
-
+        let planned = self.plan_without_roles(call, connector, &change);
         planned.map_err(|problem| match problem.reason {
             Reason::InvalidArgument => error::new(
                 Reason::FailedPrecondition,
@@ -172,6 +158,21 @@ impl Operations {
             ),
             _ => problem,
         })
+    }
+
+    /// Plans a change of which the caller chooses nothing. A client has no roles for it.
+    pub(super) fn plan_without_roles(
+        &self,
+        call: &Call,
+        connector: &Provider,
+        change: &ProviderChange,
+    ) -> Result<Planned, Error> {
+        let configurer = Call {
+            caller: Caller::Anyone,
+            ..call.clone()
+        };
+        let subject = Subject::new(connector.workspace.clone(), connector.name.clone());
+        self.plan(&configurer, &subject, change)
     }
 
     /// Stores `url` as the first return address of a connector that has none.
@@ -254,14 +255,8 @@ impl Operations {
         let is_pending = outcome?;
 
         let state = self.state();
-        Ok(Written {
-            result: (
-                state.providers.get(&credential.provider).cloned(),
-                is_pending,
-            ),
-            position: state.meta.position,
-            state,
-        })
+        let connection = state.providers.get(&credential.provider).cloned();
+        Ok(self.written((connection, is_pending), state.meta.position))
     }
 
     /// Builds the command that gives the code of a confirmed login to the user's connection, which
@@ -283,14 +278,10 @@ impl Operations {
         // The code must go to the endpoint for which the link was made. That may no longer be the
         // user's endpoint, for example if the operator has since set one tenant for all users.
         let found = self.profile_of(connector);
-        let rules = UserSettings::for_connector(
-            &state,
-            found.as_ref().map(CatalogEntry::profile),
-            connector,
-        );
+        let rules = UserSettings::for_connector(&state, found.as_ref(), connector);
         let at_link =
             self.connection_config(connector, template, &rules.tenant(&pending.choices.tenant))?;
-        pending.check_client(Some(&at_link))?;
+        pending.check_client(&at_link)?;
 
         // The stored configuration also uses the settings that the issuer's redirect has brought.
         let settings = &pending.deferred.values.known;

@@ -18,13 +18,11 @@ use evermint_core::state::State;
 use evermint_proto::reason::Reason;
 use tokio::time::Instant;
 
-use crate::auth::caller::{Call, Caller, Permit};
+use crate::auth::caller::{Call, Permit};
 use crate::error::{self, Error};
 use crate::operations::Operations;
 use crate::operations::commit::issuer::order;
-use crate::operations::plan::change::{
-    ConnectorChange, PlainValue, ProviderChange, SecretSource, Subject,
-};
+use crate::operations::plan::change::{ConnectorChange, PlainValue, ProviderChange, SecretSource};
 
 /// Maximum wait for the issuer to confirm that the client is gone.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
@@ -49,16 +47,10 @@ impl Operations {
             return Ok(connector);
         };
 
-        // The caller chooses nothing of this change, so it is planned without the caller's roles.
         // The permit for the link is enough.
-        let configurer = Call {
-            caller: Caller::Anyone,
-            ..call.clone()
-        };
-        let subject = Subject::new(connector.workspace.clone(), connector.name.clone());
-
+        let change = replacement(&connector, client);
         let stored = async {
-            let planned = self.plan(&configurer, &subject, &replacement(&connector, client))?;
+            let planned = self.plan_without_roles(call, &connector, &change)?;
             self.commit(permit, planned.command).await
         };
 
@@ -70,7 +62,8 @@ impl Operations {
             }
             Err(error) => return Err(error),
         }
-        self.find_connector(&subject.workspace, &subject.name).await
+        self.find_connector(&connector.workspace, &connector.name)
+            .await
     }
 
     /// Registers a new client if the issuer confirms that the stored one is gone.

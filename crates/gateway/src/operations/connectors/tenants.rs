@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 
 use evermint_core::credential::{Credential, RefreshConfig};
+use evermint_core::profile::catalog::CatalogEntry;
 use evermint_core::profile::connection::RefusedValue;
 use evermint_core::profile::tenant::Tenancy;
 use evermint_core::profile::{Profile, TokenUrl, template};
@@ -16,6 +17,7 @@ use evermint_core::state::State;
 
 use crate::error::{self, Error};
 use crate::operations::Operations;
+use crate::operations::plan::all_specs;
 use crate::validate::{RequestValidator, entry};
 
 pub(super) type Settings = BTreeMap<String, String>;
@@ -60,9 +62,10 @@ pub(super) struct UserSettings<'a> {
 impl<'a> UserSettings<'a> {
     pub(super) fn for_connector(
         state: &State,
-        profile: Option<&'a Profile>,
+        found: Option<&'a CatalogEntry>,
         connector: &'a Provider,
     ) -> Self {
+        let profile = found.map(CatalogEntry::profile);
         let tenancy = profile
             .map(|profile| tenancy(state, profile, connector))
             .unwrap_or_default();
@@ -114,8 +117,7 @@ impl<'a> UserSettings<'a> {
         let Some(profile) = self.profile else {
             return Vec::new();
         };
-        let specs = profile.credentials.iter().flat_map(|c| &c.refresh);
-        let values = Vec::from_iter(specs.flat_map(|spec| &spec.login.connection));
+        let values = Vec::from_iter(all_specs(profile).flat_map(|spec| &spec.login.connection));
 
         let mut implied = Vec::new();
         for source in &values {
@@ -148,14 +150,12 @@ impl<'a> UserSettings<'a> {
         }
 
         // Any other setting has to be one that a login finds, and gets the same checks.
+        let config = &self.connector.config;
         let wanted = self.profile.and_then(|profile| {
             let key = profile.config.iter().find(|key| key.is_called(name))?;
-            let specs = profile.credentials.iter().flat_map(|c| &c.refresh);
-            let mut values = specs.flat_map(|spec| &spec.login.connection);
-            profile.wanted_value(
-                values.find(|v| v.setting == key.name)?,
-                &self.connector.config,
-            )
+            let mut values = all_specs(profile).flat_map(|spec| &spec.login.connection);
+            let value = values.find(|value| value.setting == key.name)?;
+            profile.wanted_value(value, config)
         });
         let wanted = wanted.ok_or(InvalidSetting::Unknown)?;
         let value = wanted.setting(&[value])?;
@@ -163,12 +163,8 @@ impl<'a> UserSettings<'a> {
         // `setting` returns `None` if the value equals the connector's, which is then stored for
         // the user too.
         let from_connector = || {
-            Some(
-                self.profile?
-                    .config_value(&self.connector.config, &wanted.value.setting)?
-                    .0
-                    .to_owned(),
-            )
+            let (value, _) = self.profile?.config_value(config, &wanted.value.setting)?;
+            Some(value.to_owned())
         };
         let value = value.or_else(from_connector).unwrap_or_default();
         Ok((wanted.name, value))

@@ -236,7 +236,12 @@ fn connector_updates(command: &Command) -> Vec<&UpdateConnector> {
 
 /// Whether `profile` is the connector's once it is stored in `scope`. A workspace's own profile
 /// hides that of the platform.
-fn would_describe(state: &State, scope: &Scope, profile: &Profile, connector: &Provider) -> bool {
+pub(crate) fn would_describe(
+    state: &State,
+    scope: &Scope,
+    profile: &Profile,
+    connector: &Provider,
+) -> bool {
     let is_visible = match scope {
         Scope::Workspace(workspace) => *workspace == connector.workspace,
         Scope::Platform => state

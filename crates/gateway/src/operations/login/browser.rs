@@ -165,14 +165,11 @@ impl Operations {
         let key = self.login_key(state, LoginStage::Opened, browser)?;
         let confirmation = next_token(state, &key);
         let next_key = self.login_key(&confirmation, LoginStage::Returned, &[])?;
+        let confirmed = LoginResult::Confirmation(confirmation.text());
         let Some(mut pending) = Pending::open(&login, &key) else {
             // The step is already done, so this is a repeated request.
             let pending = Pending::open(&login, &next_key).ok_or_else(invalid)?;
-            return ending(
-                &login,
-                &pending,
-                LoginResult::Confirmation(confirmation.text()),
-            );
+            return ending(&login, &pending, confirmed);
         };
 
         // Check the issuer before anything else, so that not even an error from another issuer is
@@ -194,11 +191,7 @@ impl Operations {
         }
 
         self.advance(&login, Some(pending.seal(&next_key)?)).await?;
-        ending(
-            &login,
-            &pending,
-            LoginResult::Confirmation(confirmation.text()),
-        )
+        ending(&login, &pending, confirmed)
     }
 
     /// The login of a token, as the leader has it. The token is not checked yet.

@@ -81,7 +81,7 @@ impl Operations {
         }
 
         let refresh = planned.login_refresh()?;
-        pending.check_client(Some(&refresh.plan.config))?;
+        pending.check_client(&refresh.plan.config)?;
         let code = PlainValue {
             secret: SecretSource::Given(Secret::from(pending.code.as_str())),
             expires_at: pending.ends_at(self.replica.date()),
@@ -103,13 +103,8 @@ impl Operations {
             planned.provider.version
         });
         change.config.extend(pending.deferred.values.known.clone());
-        let written = Box::pin(self.change(
-            call,
-            &subject,
-            change,
-            Verification::new(Probe::Never, Wait::Never),
-        ))
-        .await?;
+        let verification = Verification::new(Probe::Never, Wait::Never);
+        let written = Box::pin(self.change(call, &subject, change, verification)).await?;
 
         let outcome = self.await_login(&refresh.id, written.position).await;
         if outcome.is_err() && planned.is_new {
@@ -123,18 +118,11 @@ impl Operations {
                 .get(&refresh.id)
                 .is_some_and(|c| c.refresh.iter().any(|r| r.epoch.0 == written.position.0));
             if has_this_login {
-                drop(
-                    self.propose(&permit, Command::DeleteProvider(DeleteProvider { id }))
-                        .await,
-                );
+                let command = Command::DeleteProvider(DeleteProvider { id });
+                drop(self.propose(&permit, command).await);
             }
         }
 
-        let state = self.state();
-        Ok(Written {
-            result: (written.result, outcome?),
-            position: state.meta.position,
-            state,
-        })
+        Ok(self.written((written.result, outcome?), self.state().meta.position))
     }
 }

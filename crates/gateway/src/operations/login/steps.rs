@@ -130,8 +130,8 @@ impl Pending {
     }
 
     /// Refuses to send the code to another endpoint than that of the issuer who made it.
-    pub(crate) fn check_client(&self, config: Option<&RefreshConfig>) -> Result<(), Error> {
-        if config.map(endpoint_and_client_id).as_ref() == Some(&self.client) {
+    pub(crate) fn check_client(&self, config: &RefreshConfig) -> Result<(), Error> {
+        if endpoint_and_client_id(config) == self.client {
             Ok(())
         } else {
             Err(error::new(

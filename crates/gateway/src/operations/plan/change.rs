@@ -37,7 +37,7 @@ impl Subject {
     }
 }
 
-/// The kind of request. Only [`intent`](super::intent) interprets it.
+/// The kind of request.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum Mode {
     /// Creates the object. Its name has to be free.

@@ -11,34 +11,29 @@ use evermint_core::id::{CredentialKey, Workspace};
 use evermint_core::identity::{IDENTITY, Identity};
 use evermint_core::profile::catalog::CatalogEntry;
 use evermint_core::profile::refresh::{Plan, RefreshRequest};
-use evermint_core::profile::{Profile, RefreshSpec};
+use evermint_core::profile::{MaterialSpec, Profile, RefreshSpec};
 use evermint_core::provider::Provider;
 use evermint_core::spent::REFRESH_TOKEN;
 use evermint_core::strategy::Strategy;
 
-use super::key_material;
 use super::long_lived::{material_text, public_text};
 use super::material::declared_name;
 use super::planner::Planner;
 use crate::validate::{RequestValidator, entry};
 
-/// Whether a refresh has to come with its refresh token, or may wait for a login.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum RefreshToken {
-    Required,
-    Optional,
-}
+const CLIENT_KEY: &str = "client_private_key";
+const CLIENT_AUTH: &str = "client_auth";
 
 impl Planner<'_> {
     /// Checks and completes a request, whose stored secrets the caller has already filled in.
     /// Problems go to `validator`. Returns `None` if the profile has no specification for the
-    /// request.
+    /// request. Without `needs_token`, the refresh token may wait for a login.
     pub(super) fn check_refresh(
         &self,
         validator: &mut RequestValidator,
         provider: &Provider,
         request: RefreshRequest,
-        token: RefreshToken,
+        needs_token: bool,
     ) -> Option<Plan> {
         let profile = self.profile;
         let key = request.key.clone();
@@ -50,16 +45,9 @@ impl Planner<'_> {
         // one.
         let usual = || profile?.strategies(key.as_ref()).first().copied();
         let keyless = || {
-            Some(
-                profile?
-                    .minted_with(
-                        Identity::from_material(&request.material)?,
-                        key.as_ref(),
-                        &[],
-                    )?
-                    .1
-                    .strategy,
-            )
+            let identity = Identity::from_material(&request.material)?;
+            let (_, spec) = profile?.minted_with(identity, key.as_ref(), &[])?;
+            Some(spec.strategy)
         };
         let strategy = request.strategy.or_else(keyless).or_else(usual);
         if strategy.is_none() && !validator.has("strategy") {
@@ -89,7 +77,9 @@ impl Planner<'_> {
 
         // Correct the profile's result for what it does not know: a private key stands for the
         // client secret, and an identity needs its subject.
-        key_material::waive_secret(&mut plan);
+        if plan.secrets.contains_key(CLIENT_KEY) {
+            plan.errors.retain(|error| error.field != "client_secret");
+        }
         let refused = self.assign_subject(provider, &mut plan.config);
         plan.errors
             .extend(refused.map(|problem| FieldError::new(IDENTITY, problem)));
@@ -123,7 +113,7 @@ impl Planner<'_> {
 
         // Commands and token files are limited to certain workspaces. `None` lifts that limit.
         let workspace = (!self.permissions.spans_workspaces).then_some(&provider.workspace);
-        let mut plan = self.check_plan(validator, workspace, plan, token);
+        let mut plan = self.check_plan(validator, workspace, plan, needs_token);
         tenancy.leave_open(&mut plan.config);
         Some(plan)
     }
@@ -166,7 +156,12 @@ impl Planner<'_> {
             }
         }
 
-        key_material::complete(declared, &mut public, &secrets);
+        // The profile's default authentication is for clients with a secret.
+        let has_default = |m: &MaterialSpec| m.name == CLIENT_AUTH && m.default.is_some();
+        if secrets.contains_key(CLIENT_KEY) && declared.iter().any(has_default) {
+            let auth = public.entry(CLIENT_AUTH.to_owned());
+            auth.or_insert_with(|| "private_key_jwt".to_owned());
+        }
 
         RefreshRequest {
             material: public,
@@ -181,7 +176,7 @@ impl Planner<'_> {
         validator: &mut RequestValidator,
         workspace: Option<&Workspace>,
         mut plan: Plan,
-        token: RefreshToken,
+        needs_token: bool,
     ) -> Plan {
         let policy = &self.ports.policy;
         let strategy = plan.config.strategy;
@@ -190,7 +185,7 @@ impl Planner<'_> {
         plan.config
             .material
             .retain(|name, _| !plan.placed.contains(name) || policy.takes(strategy, name));
-        let awaits_login = token == RefreshToken::Optional
+        let awaits_login = !needs_token
             && strategy.consumes_material()
             && !plan.secrets.contains_key(REFRESH_TOKEN);
         let is_waived = |error: &FieldError| awaits_login && error.field == REFRESH_TOKEN;
@@ -249,7 +244,7 @@ fn refresh_spec<'p>(
     }
 
     let strategies = profile.strategies(key);
-    let known: Vec<&str> = strategies.iter().map(|s| s.as_str()).collect();
+    let known = Vec::from_iter(strategies.iter().map(|s| s.as_str()));
     let offers = match known.as_slice() {
         [] => "only static values".to_owned(),
         known => known.join(", "),

@@ -72,7 +72,7 @@ impl Planner<'_> {
     pub(super) fn rescoped(&self) -> Option<RefreshRequest> {
         let profile = self.profile?;
         let old = self.stored?;
-        if !old.is_plain() || !self.intent.is_patch() {
+        if !old.is_plain() || !self.is_patch() {
             return None;
         }
 

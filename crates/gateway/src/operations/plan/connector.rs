@@ -8,7 +8,7 @@ use evermint_core::provider::Provider;
 
 use super::planner::Planner;
 use super::removals::Removals;
-use super::stages::{Merged, PlannedRefresh};
+use super::stages::{Draft, PlannedRefresh};
 use crate::error::{self, Error};
 
 const DAY_MS: u64 = 86_400_000;
@@ -103,21 +103,20 @@ impl Planner<'_> {
     }
 
     /// Moves the login of one user to the endpoints of this user's tenant.
-    pub(super) fn select_tenant(&self, mut merged: Merged) -> Merged {
+    pub(super) fn select_tenant(&self, draft: &mut Draft) {
         if let Some(change) = self
             .change
             .connector
             .as_ref()
             .filter(|change| !change.tenant.is_empty())
-            && let Some((profile, new)) = self.profile.zip(merged.refreshes.first_mut())
+            && let Some((profile, new)) = self.profile.zip(draft.refreshes.first_mut())
             && let Some(spec) = profile.refresh_spec(Some(&new.id.key), new.plan.config.strategy)
         {
-            merged.provider.config.extend(change.tenant.clone());
-            let of_tenant = profile.plan_with(spec, &new.plan.config, &merged.provider.config);
+            draft.provider.config.extend(change.tenant.clone());
+            let of_tenant = profile.plan_with(spec, &new.plan.config, &draft.provider.config);
             (new.plan.config.token_url, new.plan.login) =
                 (of_tenant.config.token_url, of_tenant.login);
         }
-        merged
     }
 
     /// The settings that only a connector has, as they are going to be; `None` for a provider.

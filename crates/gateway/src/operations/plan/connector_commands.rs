@@ -7,15 +7,13 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use evermint_core::command::{
-    AmendConnector, Command, CreateConnector, CreateProvider, Rollout, UpdateConnector,
-};
+use evermint_core::command::{AmendConnector, Command, Rollout, UpdateConnector};
 use evermint_core::credential::{Credential, Refresh};
+use evermint_core::id::ProviderId;
 use evermint_core::provider::Provider;
 use evermint_core::time::UnixMs;
 
 use super::grant::{has_refresh_token, is_accepted};
-use super::intent::Unchanged;
 use super::planner::Planner;
 use super::refresh_commands::contested_secrets;
 use super::stages::Steps;
@@ -35,14 +33,14 @@ impl Planner<'_> {
         &self,
         stored: &Provider,
         provider: &Provider,
-        mut steps: Steps,
-    ) -> Result<Steps, Error> {
+        steps: &mut Steps,
+    ) -> Result<(), Error> {
         let Steps {
             refreshes,
             command,
             changes,
             repeats,
-        } = &mut steps;
+        } = steps;
         let (Some(change), Some(connector)) =
             (&self.change.connector, provider.connector.as_deref())
         else {
@@ -57,9 +55,7 @@ impl Planner<'_> {
         let mut new_client = None;
         let mut withdraws = false;
         if let Some(new) = refreshes.first() {
-            let template = self.state.credentials.get(&new.id);
-            let Some((template, old)) = template.and_then(|t| Some((t, t.refresh.as_ref()?)))
-            else {
+            let Some((template, old)) = self.stored_refresh(&new.id) else {
                 return Err(error::invalid_field(
                     "credential_key",
                     "cannot be changed; use another name",
@@ -78,8 +74,8 @@ impl Planner<'_> {
         }
 
         // A declaration that changes nothing needs no command.
-        if self.intent.unchanged == Unchanged::Skipped && changes.fields.is_empty() {
-            return Ok(steps);
+        if self.is_declaration() && changes.fields.is_empty() {
+            return Ok(());
         }
 
         let update = UpdateConnector {
@@ -98,7 +94,7 @@ impl Planner<'_> {
             command
                 .edits
                 .push(Command::UpdateConnector(Box::new(update)));
-            return Ok(steps);
+            return Ok(());
         };
 
         // The canaries are the connections that test the new client.
@@ -111,12 +107,7 @@ impl Planner<'_> {
         } else if withdraws || canaries.is_empty() {
             Rollout::Untested
         } else {
-            Rollout::TestedBy(
-                canaries
-                    .iter()
-                    .map(|(canary, _)| canary.id.provider)
-                    .collect(),
-            )
+            Rollout::TestedBy(canaries)
         };
         if matches!(rollout, Rollout::TestedBy(_)) {
             command.awaits.push(template.id.clone());
@@ -135,7 +126,7 @@ impl Planner<'_> {
                     rollout,
                 })));
         }
-        Ok(steps)
+        Ok(())
     }
 
     /// Whether the newest pending amendment has the settings of `update`, and still has a user to
@@ -153,7 +144,7 @@ impl Planner<'_> {
 
     /// The connections that should test a changed client: those most likely to mint, best first. If
     /// there are none, the change applies without a test.
-    fn canaries(&self, connector: &Provider) -> Result<Vec<(&Credential, &Refresh)>, Error> {
+    fn canaries(&self, connector: &Provider) -> Result<Vec<ProviderId>, Error> {
         if self.change.skip_check {
             return Ok(Vec::new());
         }
@@ -196,10 +187,10 @@ impl Planner<'_> {
 
         let mut canaries = Vec::new();
         while canaries.len() < CANARIES_MAX
-            && let Some((credential, refresh)) = candidates.pop()
+            && let Some((credential, _)) = candidates.pop()
         {
             if has_refresh_token(&self.sealer.open_material(credential)?) {
-                canaries.push((credential, refresh));
+                canaries.push(credential.id.provider);
             }
         }
         Ok(canaries)
@@ -209,15 +200,4 @@ impl Planner<'_> {
 /// Whether a connection can mint right now.
 fn is_ready(credential: &Credential, refresh: &Refresh) -> bool {
     credential.doubt().is_none() && refresh.trial().is_none() && !refresh.is_restored()
-}
-
-/// The command that creates a provider or a connector.
-pub(super) fn creation(new: &Provider, provider: CreateProvider) -> Command {
-    match new.connector.as_deref().cloned() {
-        Some(connector) => Command::CreateConnector(Box::new(CreateConnector {
-            provider,
-            connector,
-        })),
-        None => Command::CreateProvider(provider),
-    }
 }

@@ -14,7 +14,7 @@ use serde_json::Value;
 use super::widening::widens;
 
 /// Stands for the value of a secret.
-const SECRET: &str = "(secret)";
+pub(super) const SECRET: &str = "(secret)";
 
 /// The fields and destinations that differ, and the warnings.
 #[derive(Default)]

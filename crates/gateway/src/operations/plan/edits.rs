@@ -6,7 +6,8 @@
 use std::collections::BTreeMap;
 
 use evermint_core::command::{
-    Command, CreateProvider, DeleteRefresh, RenameProvider, SetLabels, StaticValue, UpdateProvider,
+    Command, CreateConnector, CreateProvider, DeleteRefresh, RenameProvider, SetLabels,
+    StaticValue, UpdateProvider,
 };
 use evermint_core::destinations::server_setting;
 use evermint_core::id::{CredentialId, CredentialKey};
@@ -16,10 +17,8 @@ use evermint_core::suggest;
 use evermint_seal::Context;
 
 use super::change::{PlainValue, SecretSource};
-use super::connector_commands::creation;
-use super::diff::{Diff, difference};
+use super::diff::{Diff, SECRET, difference};
 use super::grant::has_grant;
-use super::intent::Unchanged;
 use super::planner::Planner;
 use super::refresh::NOT_STORED;
 use super::removals::Removals;
@@ -32,9 +31,9 @@ impl Planner<'_> {
     pub(super) fn create(
         &self,
         provider: &Provider,
-        mut steps: Steps,
+        steps: &mut Steps,
         values: StaticValues,
-    ) -> Result<Steps, Error> {
+    ) -> Result<(), Error> {
         let mut refreshes = BTreeMap::new();
         for refresh in &steps.refreshes {
             self.claim_token(provider, refresh, &mut steps.command)?;
@@ -51,12 +50,16 @@ impl Planner<'_> {
             refreshes,
         };
         let labels = difference(&BTreeMap::new(), &provider.labels);
-        steps.command.edits.push(creation(provider, create));
-        steps
-            .command
-            .edits
-            .extend(set_labels_command(provider, labels));
-        Ok(steps)
+        let edits = &mut steps.command.edits;
+        edits.push(match provider.connector.as_deref().cloned() {
+            Some(connector) => Command::CreateConnector(Box::new(CreateConnector {
+                provider: create,
+                connector,
+            })),
+            None => Command::CreateProvider(create),
+        });
+        edits.extend(set_labels_command(provider, labels));
+        Ok(())
     }
 
     /// Adds the commands that change a stored provider.
@@ -64,18 +67,18 @@ impl Planner<'_> {
         &self,
         stored: &Provider,
         provider: &Provider,
-        steps: Steps,
+        steps: &mut Steps,
         values: StaticValues,
         removals: &Removals<'_>,
-    ) -> Result<Steps, Error> {
-        let mut steps = self.update_values(stored, provider, steps, values, removals)?;
+    ) -> Result<(), Error> {
+        self.update_values(stored, provider, steps, values, removals)?;
 
         let Steps {
             refreshes,
             command,
             changes,
             repeats,
-        } = &mut steps;
+        } = steps;
         let mut labels = difference(&stored.labels, &provider.labels);
         if self.restates_settings() && refreshes.is_empty() {
             labels.extend(self.change.labels.clone());
@@ -101,7 +104,7 @@ impl Planner<'_> {
                 .edits
                 .push(Command::RenameProvider(RenameProvider { id, name }));
         }
-        Ok(steps)
+        Ok(())
     }
 
     /// Seals the static values, except for those that a declaration leaves as they are.
@@ -118,10 +121,11 @@ impl Planner<'_> {
                 provider: provider.id,
                 key,
             };
-            let known = match self.intent.unchanged {
-                Unchanged::Skipped => self.state.credentials.get(&id),
-                Unchanged::Written => None,
-            };
+            let known = self
+                .state
+                .credentials
+                .get(&id)
+                .filter(|_| self.is_declaration());
             let old = known
                 .map(|c| self.sealer.static_value(c))
                 .transpose()?
@@ -176,10 +180,10 @@ impl Planner<'_> {
         &self,
         stored: &Provider,
         provider: &Provider,
-        mut steps: Steps,
+        steps: &mut Steps,
         values: StaticValues,
         removals: &Removals<'_>,
-    ) -> Result<Steps, Error> {
+    ) -> Result<(), Error> {
         steps
             .changes
             .warnings
@@ -208,19 +212,16 @@ impl Planner<'_> {
             let is_declared = values.contains_key(key);
             if has_grant(stored, credential) {
                 if is_declared {
-                    let problem = &format!(
-                        "is minted from a grant, which {} has to delete first",
-                        suggest!(
-                            "provider refresh delete {} --credential-key {}",
-                            stored.name,
-                            key
-                        )
-                        .in_workspace(&stored.workspace)
-                    );
-                    return Err(error::invalid_field(
-                        &entry("credentials", key.as_str()),
-                        problem,
-                    ));
+                    let deletion = suggest!(
+                        "provider refresh delete {} --credential-key {}",
+                        stored.name,
+                        key
+                    )
+                    .in_workspace(&stored.workspace);
+                    let problem =
+                        format!("is minted from a grant, which {deletion} has to delete first");
+                    let field = entry("credentials", key.as_str());
+                    return Err(error::invalid_field(&field, &problem));
                 }
                 continue;
             }
@@ -234,10 +235,7 @@ impl Planner<'_> {
                     .push(Command::DeleteRefresh(DeleteRefresh { credential }));
             }
             if !is_declared {
-                let (was_set, is_set) = (true, false);
-                steps
-                    .changes
-                    .secret(&format!("credentials.{key}"), was_set, is_set);
+                steps.changes.add(format!("credentials.{key}"), SECRET, "");
                 credentials.insert(key.clone(), None);
             }
         }
@@ -254,7 +252,7 @@ impl Planner<'_> {
         }
         remaining.sort();
         remaining.dedup();
-        let moved_routes = self.move_routes(provider, &removed, &remaining, &mut steps)?;
+        let moved_routes = self.move_routes(provider, &removed, &remaining, steps)?;
 
         credentials.extend(
             self.changed_values(provider, &mut steps.changes, values)?
@@ -290,7 +288,7 @@ impl Planner<'_> {
         let is_empty = config.is_empty() && credentials.is_empty() && expires_at.is_empty();
 
         // A patch without a refresh increases the provider's version even if it changes nothing.
-        if !is_empty || (self.intent.is_patch() && steps.refreshes.is_empty()) {
+        if !is_empty || (self.is_patch() && steps.refreshes.is_empty()) {
             let update = UpdateProvider {
                 id: stored.id,
                 expected_version: None,
@@ -301,7 +299,7 @@ impl Planner<'_> {
             steps.command.edits.push(Command::UpdateProvider(update));
         }
         steps.command.edits.extend(moved_routes);
-        Ok(steps)
+        Ok(())
     }
 }
 

@@ -15,9 +15,8 @@ use evermint_core::profile::refresh::RefreshRequest;
 use evermint_core::provider::Provider;
 use evermint_core::strategy::Strategy;
 
-use super::intent::Omitted;
 use super::material::{Sorted, declared_name, is_material};
-use super::planner::Planner;
+use super::planner::{Planner, all_material, all_specs};
 use super::stages::PlannedRefresh;
 use crate::error::{self, Error};
 
@@ -36,12 +35,10 @@ impl Planner<'_> {
     /// that has a refresh.
     pub(super) fn ask_for_identity(&self, request: &mut Option<RefreshRequest>) {
         // A declaration from `evermint apply` does not build on the stored refresh.
-        let minted = match self.intent.omitted {
-            Omitted::Removed => None,
-            Omitted::Kept | Omitted::KeptIfNeeded => self
-                .credentials()
-                .find_map(|c| Some((c, &c.refresh.as_ref()?.config))),
-        };
+        let minted = self
+            .credentials()
+            .filter(|_| !self.is_declaration())
+            .find_map(|c| Some((c, &c.refresh.as_ref()?.config)));
 
         // The change sets or deletes material of the stored keyless refresh, or supplies a key for
         // it.
@@ -82,16 +79,11 @@ impl Planner<'_> {
 
         // Find the specification for a key that the change supplies, trying the current one first.
         // The key can be for another strategy, as an access key of AWS is.
-        let specs = || {
-            self.profile
-                .iter()
-                .flat_map(|p| &p.credentials)
-                .flat_map(|c| &c.refresh)
-        };
+
         let mut given = self.change.given().chain(in_refresh);
         let spec_for_key = given.find_map(|name| {
             spec.into_iter()
-                .chain(specs())
+                .chain(self.profile.into_iter().flat_map(all_specs))
                 .find(|s| is_material(s, name) && is_proof(declared_name(Some(s), name)))
         });
         if new == old || (new.is_none() && spec_for_key.is_none()) {
@@ -146,12 +138,10 @@ impl Planner<'_> {
             return Ok(());
         };
         let unsupported = || {
-            error::invalid_field(
-                IDENTITY,
-                &format!(
-                    "{identity} does not fit this type of provider or its strategy; docs/guides/keyless.md lists the types"
-                ),
-            )
+            let problem = format!(
+                "{identity} does not fit this type of provider or its strategy; docs/guides/keyless.md lists the types"
+            );
+            error::invalid_field(IDENTITY, &problem)
         };
         let profile = self
             .profile
@@ -209,14 +199,8 @@ impl Planner<'_> {
 
     /// Whether the profile knows a name as material that an identity replaces.
     fn is_key(&self, name: &str) -> bool {
-        let specs = self
-            .profile
-            .iter()
-            .flat_map(|p| &p.credentials)
-            .flat_map(|c| &c.refresh);
-        specs
-            .flat_map(|spec| &spec.material)
-            .any(|m| m.is_called(name) && REPLACED.contains(&m.name.as_str()))
+        let mut material = self.profile.into_iter().flat_map(all_material);
+        material.any(|m| m.is_called(name) && REPLACED.contains(&m.name.as_str()))
     }
 
     /// Gives a refresh with an identity its subject. Returns the problem if it may not use that
@@ -276,12 +260,7 @@ impl Planner<'_> {
             .iter()
             .filter(|new| new.plan.config.identity().is_some())
             .any(|new| {
-                let old = self
-                    .state
-                    .credentials
-                    .get(&new.id)
-                    .and_then(|c| c.refresh.as_ref());
-                let is_same = old.is_some_and(|old| {
+                let is_same = self.stored_refresh(&new.id).is_some_and(|(_, old)| {
                     old.config.with_timing_of(&new.plan.config) == new.plan.config
                 });
 

@@ -27,11 +27,7 @@ impl Planner<'_> {
     /// mint.
     fn stranded_users(&self, draft: &Draft, new: &PlannedRefresh) -> Vec<String> {
         let config = &new.plan.config;
-        let old = self
-            .state
-            .credentials
-            .get(&new.id)
-            .and_then(|c| c.refresh.as_ref());
+        let old = self.stored_refresh(&new.id).map(|(_, old)| old);
         let Some(old) = old.filter(|old| old.config.identity() != config.identity()) else {
             return Vec::new();
         };

@@ -20,11 +20,11 @@ use evermint_core::strategy::Strategy::OAuth2RefreshToken;
 use evermint_core::suggest;
 use evermint_proto::reason::Reason;
 
+use super::change::Mode;
 use super::grant::has_refresh_token;
-use super::intent::LoginStep;
 use super::material::declared_name;
 use super::planner::Planner;
-use super::stages::{Draft, LoginLookups, Merged, PlannedLogin, PlannedRefresh, Requested};
+use super::stages::{Draft, LoginLookups, PlannedRefresh};
 use crate::error::{self, Error};
 use crate::operations::login::address::web_address;
 use crate::validate::entry;
@@ -56,21 +56,16 @@ impl Planner<'_> {
             request.strategy = None;
         }
         let strategy = *request.strategy.get_or_insert(OAuth2RefreshToken);
-        let spec = profile.refresh_spec(request.key.as_ref(), strategy);
-        if spec.is_none() {
+        let Some(spec) = profile.refresh_spec(request.key.as_ref(), strategy) else {
             let problem = format!(
                 "{} has no login: {strategy} does not mint its credentials",
                 profile.id
             );
             return Err(error::invalid_field("type", &problem));
-        }
+        };
 
         // Without a page, the login cannot work. Say so before the user registers an OAuth client.
-        if let Some(spec) = spec
-            && self.stored.is_none()
-            && self.intent.login.is_some()
-            && strategy == OAuth2RefreshToken
-        {
+        if self.stored.is_none() && self.is_login() && strategy == OAuth2RefreshToken {
             self.page(
                 |name| self.change.config.get(name),
                 [
@@ -81,14 +76,12 @@ impl Planner<'_> {
         }
 
         let mut given = self.change.given().chain(request.material_names());
-        match given.find(|name| declared_name(spec, name) == REFRESH_TOKEN) {
-            Some(name) if self.intent.login != Some(LoginStep::Finish) => {
-                Err(error::invalid_field(
-                    &entry("credentials", name),
-                    "would be replaced by the login; leave it out, or create or update the \
+        match given.find(|name| declared_name(Some(spec), name) == REFRESH_TOKEN) {
+            Some(name) if self.change.mode != Mode::Login => Err(error::invalid_field(
+                &entry("credentials", name),
+                "would be replaced by the login; leave it out, or create or update the \
                      provider without a login",
-                ))
-            }
+            )),
             Some(_) | None => Ok(()),
         }
     }
@@ -119,19 +112,12 @@ impl Planner<'_> {
     /// Finds the values that a login has to look up. If its code has been exchanged already, this
     /// also adds the issuer's response: the new material to the refresh, and the values to the
     /// settings.
-    pub(super) fn add_login_values(&self, merged: Merged) -> Result<Requested, Error> {
-        let Merged {
-            mut provider,
-            mut refreshes,
-        } = merged;
-        let Some((catalog_entry, new)) = self.catalog_entry.zip(refreshes.first_mut()) else {
-            return Ok(Requested {
-                provider,
-                refreshes,
-                lookups: LoginLookups::default(),
-            });
+    pub(super) fn add_login_values(&self, draft: &mut Draft) -> Result<(), Error> {
+        let provider = &mut draft.provider;
+        let Some((catalog_entry, new)) = self.catalog_entry.zip(draft.refreshes.first_mut()) else {
+            return Ok(());
         };
-        let lookups = self.lookups(catalog_entry, &provider, new);
+        let lookups = self.lookups(catalog_entry, provider, new);
 
         // A login that yields only an access token must not replace a working refresh token.
         let known = self.state.credentials.get(&new.id);
@@ -159,21 +145,16 @@ impl Planner<'_> {
                     .profile()
                     .connection_setting(wanted, values, &provider.config)
                     .map_err(|why| login_failed(&why.to_string()))?;
-                self.set(
-                    &mut provider,
-                    BTreeMap::from_iter(value.map(|value| (wanted.setting.clone(), value))),
-                );
+                let setting = value.map(|value| (wanted.setting.clone(), value));
+                self.set(provider, BTreeMap::from_iter(setting));
             }
             plan.config
                 .material_ends
                 .extend(finished.ends_at.map(|end| (REFRESH_TOKEN.to_owned(), end)));
             plan.secrets.extend(finished.material.clone());
         }
-        Ok(Requested {
-            provider,
-            refreshes,
-            lookups,
-        })
+        draft.login.lookups = lookups;
+        Ok(())
     }
 
     /// The values that a login has to look for: those of the profile, except for the ones that the
@@ -216,12 +197,7 @@ impl Planner<'_> {
     /// of another ([RFC 9700 §4.4](https://www.rfc-editor.org/rfc/rfc9700#section-4.4)). If the
     /// token endpoint moves to another issuer, it returns the names of the settings that describe
     /// the old one, which the caller removes.
-    pub(super) fn check_issuer(&self, requested: &Requested) -> Result<Vec<&'static str>, Error> {
-        let Requested {
-            provider,
-            refreshes,
-            ..
-        } = requested;
+    pub(super) fn check_issuer(&self, draft: &Draft) -> Result<Vec<&'static str>, Error> {
         let logins = self
             .credentials()
             .filter_map(|c| Some((c, c.refresh.as_ref()?)));
@@ -235,9 +211,10 @@ impl Planner<'_> {
         let old_url = &old.config.token_url;
 
         // A login replaces the stored grant, even if it names another credential.
-        let new = refreshes
+        let new = draft
+            .refreshes
             .iter()
-            .find(|new| new.id == credential.id || self.intent.login.is_some())
+            .find(|new| new.id == credential.id || self.is_login())
             .map(|new| &new.plan.config);
         // The token endpoint after the change: that of the request, or else that of a running
         // trial, or else the stored one.
@@ -276,7 +253,7 @@ impl Planner<'_> {
         // A login that gives the token URL confirms that it belongs to the page. `evermint apply`
         // sends both in every run, so there they confirm nothing.
         let is_confirmed =
-            self.intent.login.is_some() && change.refreshes.iter().any(|r| !r.token_url.is_empty());
+            self.is_login() && change.refreshes.iter().any(|r| !r.token_url.is_empty());
         if is_confirmed || (change.skip_check && stored.is_connector()) {
             return Ok(stale);
         }
@@ -289,7 +266,7 @@ impl Planner<'_> {
             let only_endpoint_moves = has_moved && is_same_origin(page, old_url);
             let only_page_moves = !has_moved && !old_pages.is_empty() && !is_at_old_issuer(page);
             if only_endpoint_moves || only_page_moves {
-                let remedy = if provider.is_plain() {
+                let remedy = if draft.provider.is_plain() {
                     "log in with both it and --token-url"
                 } else {
                     "update it with --no-check"
@@ -304,30 +281,21 @@ impl Planner<'_> {
     }
 
     /// Finds the page and the scopes, if the change is a login or that of a connector.
-    pub(super) fn prepare_login(
-        &self,
-        provider: Provider,
-        mut refreshes: Vec<PlannedRefresh>,
-        lookups: LoginLookups,
-    ) -> Result<Draft, Error> {
-        let mut login = PlannedLogin {
-            lookups,
-            ..PlannedLogin::default()
-        };
-        let mut warnings = Vec::new();
-
-        let new = refreshes
+    pub(super) fn prepare_login(&self, draft: &mut Draft) -> Result<(), Error> {
+        let (provider, login) = (&draft.provider, &mut draft.login);
+        let new = draft
+            .refreshes
             .first_mut()
             .filter(|new| new.plan.config.strategy == OAuth2RefreshToken);
         let spec = new.as_ref().and_then(|new| {
             self.profile?
                 .refresh_spec(Some(&new.id.key), OAuth2RefreshToken)
         });
-        let has_login = !provider.is_plain() || self.intent.login.is_some();
+        let has_login = !provider.is_plain() || self.is_login();
         match new.zip(spec) {
             Some((new, spec)) if has_login => {
-                login.page = self.login_page(&provider, new)?;
-                login.scopes = login_scopes(&provider, new, spec)?;
+                login.page = self.login_page(provider, new)?;
+                login.scopes = login_scopes(provider, new, spec)?;
                 login.lifetime_days = spec.login_lifetime_days;
 
                 // Some issuers need the scopes of the login in later requests too, and their
@@ -339,19 +307,14 @@ impl Planner<'_> {
                 }
             }
             Some((new, _)) if new.lacks_login() => {
-                warnings.push(format!(
+                draft.warnings.push(format!(
                     "{NO_LOGIN}: run {}",
                     suggest!("provider login {}", provider.name).in_workspace(&provider.workspace)
                 ));
             }
             Some(_) | None => {}
         }
-        Ok(Draft {
-            provider,
-            refreshes,
-            login,
-            warnings,
-        })
+        Ok(())
     }
 
     fn login_page(&self, provider: &Provider, new: &PlannedRefresh) -> Result<String, Error> {

@@ -19,6 +19,7 @@ use serde_json::Value;
 
 use super::change::PlainValue;
 use super::long_lived::{GoogleFile, material_text, plain_text};
+use super::planner::all_material;
 use crate::validate::{RequestValidator, entry};
 
 /// The name of an item of material in its strategy. The profile can declare others for it.
@@ -54,31 +55,9 @@ pub(crate) struct Sorted {
 }
 
 impl Sorted {
-    /// Sorts the values by the profile; without one, all credentials are static. `refresh` contains
-    /// separate settings of the minted credential.
-    pub(crate) fn new(
-        validator: &mut RequestValidator,
-        profile: Option<&Profile>,
-        served: BTreeMap<String, PlainValue>,
-        settings: BTreeMap<String, String>,
-        refresh: Option<RefreshRequest>,
-    ) -> Self {
-        let mut sorted = Self {
-            served,
-            settings,
-            refresh,
-            has_material: false,
-        };
-        if let Some(profile) = profile {
-            profile.unfold_base_url(&mut sorted.settings);
-            sorted.take_material(validator, profile);
-        }
-        sorted
-    }
-
     /// Finds the refresh that the given names suggest, and moves its material out of the static
     /// credentials and the settings.
-    fn take_material(&mut self, validator: &mut RequestValidator, profile: &Profile) {
+    pub(super) fn take_material(&mut self, validator: &mut RequestValidator, profile: &Profile) {
         let request = self.refresh.clone().unwrap_or_default();
         let file = self.google_file(profile);
         let names = self.settings.keys().chain(request.material_names());
@@ -167,9 +146,7 @@ impl Sorted {
 
     /// Returns the strategy for one of Google's credential files, if the material contains one.
     fn google_file(&self, profile: &Profile) -> Option<Strategy> {
-        let specs = profile.credentials.iter().flat_map(|c| &c.refresh);
-        let material: Vec<&MaterialSpec> = specs.flat_map(|s| &s.material).collect();
-        let is_material = |name: &str| material.iter().any(|m| m.is_called(name));
+        let is_material = |name: &str| all_material(profile).any(|m| m.is_called(name));
         let files = self.served.iter().filter(|(name, _)| is_material(name));
         files
             .filter_map(|(_, given)| GoogleFile::read(&plain_text(given.text())))

@@ -14,8 +14,8 @@
 //!
 //! | Stage | Files |
 //! | --- | --- |
-//! | Types and inputs | `change`, `intent`, `widening`, `diff`, `stages`, `grant`, `planner` |
-//! | Read the request | `long_lived`, `key_text`, `key_material`, `material`, `names`, `clouds`, `removals` |
+//! | Types and inputs | `change`, `widening`, `diff`, `stages`, `grant`, `planner` |
+//! | Read the request | `long_lived`, `key_text`, `material`, `names`, `clouds`, `removals` |
 //! | Merge it with what is stored | `values`, `identity`, `login`, `connector`, `check`, `refresh` |
 //! | Check the result | `settings`, `own_issuer`, `identity_checks` |
 //! | Emit the command | `refresh_commands`, `connector_commands`, `successors`, `edits` |
@@ -31,8 +31,6 @@ mod edits;
 pub(crate) mod grant;
 mod identity;
 mod identity_checks;
-mod intent;
-mod key_material;
 pub(crate) mod key_text;
 mod login;
 pub(crate) mod long_lived;
@@ -63,15 +61,14 @@ use evermint_core::suggest;
 use evermint_core::time::CalendarMs;
 use evermint_proto::v1;
 
-use self::change::{ProviderChange, Subject};
+use self::change::{Mode, ProviderChange, Subject};
 use self::diff::{Diff, stopped_route};
-use self::intent::{Intent, LoginStep, Target, Unchanged};
-pub(crate) use self::planner::Permissions;
 use self::planner::Planner;
+pub(crate) use self::planner::{Permissions, all_specs};
 use self::refresh::StoredClient;
 use self::removals::Removals;
 pub(crate) use self::stages::Planned;
-use self::stages::{Draft, Merged, PlannedRefresh, Requested, StaticValues, Steps};
+use self::stages::{Draft, PlannedLogin, PlannedRefresh, StaticValues, Steps};
 use super::objects::missing;
 use super::secrets::Sealer;
 use crate::auth::roles::Role;
@@ -87,9 +84,8 @@ pub(crate) fn plan(
     change: &ProviderChange,
     permissions: Permissions,
 ) -> Result<Planned, Error> {
-    let intent = Intent::for_mode(change.mode);
     let workspace = &subject.workspace;
-    let stored = find(state, subject, change, intent.target)?;
+    let stored = find(state, subject, change)?;
 
     let kind = change
         .kind
@@ -134,7 +130,6 @@ pub(crate) fn plan(
         state,
         ports,
         sealer: Sealer(&ports.keyring),
-        intent,
         change,
         stored,
         catalog_entry: found.as_ref(),
@@ -149,7 +144,6 @@ fn find<'s>(
     state: &'s State,
     subject: &Subject,
     change: &ProviderChange,
-    target: Target,
 ) -> Result<Option<&'s Provider>, Error> {
     let named = |name| state.provider_named(&subject.workspace, name);
     let is_connector = change.connector.is_some();
@@ -161,14 +155,15 @@ fn find<'s>(
 
     // A file still lists the former name after the rename was applied. Once an object has the new
     // name, the former one is ignored.
-    let is_renamed = target == Target::Either && named(&subject.name).is_some();
+    let is_upsert = matches!(change.mode, Mode::Declare | Mode::BeginLogin | Mode::Login);
+    let is_renamed = is_upsert && named(&subject.name).is_some();
     let name = match &change.former_name {
         Some(former) if !is_renamed => former,
         Some(_) | None => &subject.name,
     };
 
-    match (named(name), target) {
-        (Some(_), Target::New) => Err(Refusal::AlreadyExists(Kind::Provider).into()),
+    match (named(name), change.mode) {
+        (Some(_), Mode::Create) => Err(Refusal::AlreadyExists(Kind::Provider).into()),
         (Some(stored), _) if stored.is_connector() == is_connector => {
             let current = stored.version;
             if change
@@ -179,7 +174,7 @@ fn find<'s>(
             }
             Ok(Some(stored))
         }
-        (_, Target::Existing) => Err(missing(state, kind, &subject.workspace, name)),
+        (_, Mode::Update | Mode::Configure) => Err(missing(state, kind, &subject.workspace, name)),
         (Some(_), _) if is_connector => Err(error::invalid_field("name", "is that of a provider")),
         (Some(_), _) => Err(error::invalid_field("name", "is that of a connector")),
         (None, _) => Ok(None),
@@ -190,46 +185,41 @@ impl Planner<'_> {
     /// Runs all stages. `provider` is the stored object under its requested name, or an empty one.
     fn plan(&self, provider: Provider) -> Result<Planned, Error> {
         let removals = self.removals();
-        let (merged, values) = self.merge(provider, &removals)?;
-        self.check_azure_resource(&merged.provider)?;
-        let offers_destination = self.offers_destination(&merged.provider);
+        let (mut draft, values) = self.merge(provider, &removals)?;
+        self.check_azure_resource(&draft.provider)?;
+        let offers_destination = self.offers_destination(&draft.provider);
+        self.select_tenant(&mut draft);
+        self.add_login_values(&mut draft)?;
 
-        let requested = self.add_login_values(self.select_tenant(merged))?;
-        let mut role = self.role(&requested);
-        let draft = self.draft(requested)?;
+        // The draft now has everything that the caller can influence. The settings of an issuer
+        // that the provider leaves are removed only afterwards, so that this needs no further role.
+        let mut role = self.role(&draft);
+        let stale = self.check_issuer(&draft)?;
+        let config = &mut draft.provider.config;
+        config.retain(|name, _| !stale.contains(&name.as_str()));
+        self.prepare_login(&mut draft)?;
 
         // Before the user has logged in, there is nothing to store.
-        let is_preview = self.intent.login == Some(LoginStep::Begin);
-        let changes = if is_preview {
-            Diff::default()
-        } else {
-            self.review(&draft)?
-        };
-        let Draft {
-            provider,
-            refreshes,
-            login,
-            ..
-        } = draft;
-        let mut steps = match self.stored {
-            _ if is_preview => Steps::new(refreshes, changes),
-            None => self.create(&provider, Steps::new(refreshes, changes), values)?,
+        let is_preview = self.change.mode == Mode::BeginLogin;
+        let mut steps = Steps::default();
+        if !is_preview {
+            steps.changes = self.review(&draft)?;
+        }
+        let (provider, login) = (draft.provider, draft.login);
+        steps.refreshes = draft.refreshes;
+        match self.stored {
+            _ if is_preview => {}
+            None => self.create(&provider, &mut steps, values)?,
             Some(stored) if stored.is_connector() => {
-                self.update_connector(stored, &provider, Steps::new(refreshes, changes))?
+                self.update_connector(stored, &provider, &mut steps)?
             }
-            Some(stored) => self.update(
-                stored,
-                &provider,
-                Steps::new(refreshes, changes),
-                values,
-                &removals,
-            )?,
-        };
+            Some(stored) => self.update(stored, &provider, &mut steps, values, &removals)?,
+        }
 
         // Sending a stored credential to a further host takes an editor, unless a login causes it:
         // the settings that a login finds are not the caller's choice.
         let servers = self.plan_servers(&provider, &login, &mut steps)?;
-        let moves_key = servers.adds_destination && self.intent.login.is_none();
+        let moves_key = servers.adds_destination && !self.is_login();
         if moves_key {
             role = role.max(Role::Editor);
         }
@@ -269,7 +259,7 @@ impl Planner<'_> {
         &self,
         mut provider: Provider,
         removals: &Removals<'_>,
-    ) -> Result<(Merged, StaticValues), Error> {
+    ) -> Result<(Draft, StaticValues), Error> {
         // All problems of these fields are reported together.
         let mut fields = RequestValidator::default();
         let sorted = self.sort(&mut fields, StoredClient::Kept)?;
@@ -282,27 +272,13 @@ impl Planner<'_> {
         self.check_names(&provider, &refreshes, &values)?;
         self.check_own_issuers(&mut provider, &refreshes)?;
         provider.connector = self.merged_connector(&refreshes, removals);
-        Ok((
-            Merged {
-                provider,
-                refreshes,
-            },
-            values,
-        ))
-    }
-
-    /// Removes the settings of an issuer that the provider leaves, and completes the login.
-    fn draft(&self, requested: Requested) -> Result<Draft, Error> {
-        let stale = self.check_issuer(&requested)?;
-        let Requested {
-            mut provider,
+        let draft = Draft {
+            provider,
             refreshes,
-            lookups,
-        } = requested;
-        provider
-            .config
-            .retain(|name, _| !stale.contains(&name.as_str()));
-        self.prepare_login(provider, refreshes, lookups)
+            login: PlannedLogin::default(),
+            warnings: Vec::new(),
+        };
+        Ok((draft, values))
     }
 
     /// Makes the checks that need the complete object. Returns the warnings, and for a declaration
@@ -330,7 +306,7 @@ impl Planner<'_> {
             }
         }
         if let Some(stored) = self.stored
-            && self.intent.unchanged == Unchanged::Skipped
+            && self.is_declaration()
         {
             let new = &draft.provider;
             changes.compare("name", &stored.name, &new.name);
@@ -345,22 +321,19 @@ impl Planner<'_> {
     /// Decides [`Planned::is_independent`]: whether the command contains everything that the
     /// request asks for, and relies on no stored refresh or token.
     fn is_independent(&self, provider: &Provider, steps: &Steps) -> bool {
-        let Steps {
-            refreshes, command, ..
-        } = steps;
-        let change = self.change;
+        let (change, refreshes) = (self.change, &steps.refreshes);
 
         // A creation depends on the state if it has a refresh token or a subject that another
         // provider could have, or if its profile was not found and may just have been imported.
         let Some(old) = self.stored else {
-            return self.intent.target == Target::New
-                && command.tokens.is_empty()
+            return self.change.mode == Mode::Create
+                && steps.command.tokens.is_empty()
                 && refreshes
                     .iter()
                     .all(|r| r.plan.config.cluster_subject().is_none())
                 && self.profile.is_some();
         };
-        if !self.intent.is_patch() || !old.is_plain() || !refreshes.is_empty() {
+        if !self.is_patch() || !old.is_plain() || !refreshes.is_empty() {
             return false;
         }
 
@@ -391,8 +364,8 @@ impl Planner<'_> {
     /// The role that the change needs. It takes an editor to change settings and addresses, which
     /// decide where live tokens and users are sent, or names and labels, which decide who reads the
     /// tokens.
-    fn role(&self, requested: &Requested) -> Role {
-        let new = &requested.provider;
+    fn role(&self, draft: &Draft) -> Role {
+        let new = &draft.provider;
 
         let changes_access = self.stored.map_or(!new.labels.is_empty(), |old| {
             (&old.name, &old.config, &old.labels) != (&new.name, &new.config, &new.labels)
@@ -404,9 +377,10 @@ impl Planner<'_> {
         });
 
         // The mint of a hosted login stores the settings that it finds.
-        let finds_settings =
-            self.change.is_hosted && self.stored.is_some() && !requested.lookups.wanted.is_empty();
-        let refreshes = &requested.refreshes;
+        let finds_settings = self.change.is_hosted
+            && self.stored.is_some()
+            && !draft.login.lookups.wanted.is_empty();
+        let refreshes = &draft.refreshes;
         let chooses_source = self.changes_identity(refreshes) || self.chooses_command(refreshes);
         if changes_access || chooses_source || finds_settings {
             Role::Editor
@@ -419,8 +393,9 @@ impl Planner<'_> {
     /// author would get a secret that they do not have, and choose the hosts that receive it.
     fn chooses_command(&self, refreshes: &[PlannedRefresh]) -> bool {
         refreshes.iter().any(|new| {
-            let stored = self.state.credentials.get(&new.id);
-            let old = stored.and_then(|credential| credential.refresh.as_ref()?.config.command());
+            let old = self
+                .stored_refresh(&new.id)
+                .and_then(|(_, old)| old.config.command());
             let command = new.plan.config.command();
             command.is_some() && command != old
         })

@@ -9,11 +9,12 @@ use std::collections::BTreeSet;
 use evermint_core::destinations::{ALLOW_VENDOR_HOSTS, SERVER_PREFIX};
 use evermint_core::id::CredentialKey;
 use evermint_core::profile::login::setting;
-use evermint_core::profile::{Format, MaterialSpec, Profile, ProfileCredential};
+use evermint_core::profile::{Format, Profile, ProfileCredential};
 use evermint_core::provider::Provider;
 use evermint_core::suggestion::inert;
 
 use super::change::{Mode, ProviderChange};
+use super::planner::all_material;
 
 /// Evermint stores a setting with this prefix for the operator's own programs.
 const FREE_PREFIX: &str = "x-";
@@ -51,8 +52,8 @@ pub(super) fn unknown_setting(
         let keys = listed(keys.iter().copied());
         return format!("names no credential of the provider, which has {keys}");
     }
-    if material(profile).any(|item| item.is_called(name)) {
-        let secrets = material(profile).filter(|item| item.secret);
+    if all_material(profile).any(|item| item.is_called(name)) {
+        let secrets = all_material(profile).filter(|item| item.secret);
         return format!(
             "has an effect only for a token that is minted with it; give it together with the \
              secret for that, which is among {}",
@@ -61,7 +62,7 @@ pub(super) fn unknown_setting(
     }
 
     let settings = profile.config.iter().map(|key| key.name.as_str());
-    let public = material(profile).filter(|item| !item.secret);
+    let public = all_material(profile).filter(|item| !item.secret);
     let known = listed(settings.chain(public.map(|item| item.name.as_str())));
 
     // Without its server's address, the secret would go to the vendor.
@@ -164,7 +165,7 @@ pub(super) fn unknown_credential(
     let variables = profile.credentials.iter().flat_map(|c| c.env_vars.first());
     let variables = variables.filter(|_| !is_generic);
     let keys = provider.credentials.iter().chain(variables);
-    let secrets = material(profile).filter(|item| item.secret);
+    let secrets = all_material(profile).filter(|item| item.secret);
     let known = (keys.map(CredentialKey::as_str)).chain(secrets.map(|item| item.name.as_str()));
     let remedy = if change.mode == Mode::Declare {
         format!("add `extra_credentials: [{key}]` to the provider")
@@ -176,12 +177,6 @@ pub(super) fn unknown_credential(
          one, {remedy}",
         listed(known)
     ))
-}
-
-/// The material of all of the profile's strategies.
-pub(super) fn material(profile: &Profile) -> impl Iterator<Item = &MaterialSpec> {
-    let specs = profile.credentials.iter().flat_map(|c| &c.refresh);
-    specs.flat_map(|spec| &spec.material)
 }
 
 /// The names in their order, each only once.

@@ -20,9 +20,7 @@ use evermint_core::suggest;
 use evermint_core::suggestion::inert;
 use evermint_core::upstream::RouteUpstream;
 
-use super::intent::Omitted;
-use super::names::material;
-use super::planner::{Planner, host_of};
+use super::planner::{Planner, all_material, host_of};
 use super::stages::PlannedRefresh;
 use crate::error::{self, Error};
 use crate::operations::destinations::settings_command;
@@ -71,7 +69,7 @@ const ENTRA: Issuers = Issuers {
 
 impl Issuers {
     fn for_profile(profile: &Profile) -> Option<&'static Self> {
-        if material(profile).any(|item| ENTRA.choice.contains(&item.name.as_str())) {
+        if all_material(profile).any(|item| ENTRA.choice.contains(&item.name.as_str())) {
             return Some(&ENTRA);
         }
         TYPES.iter().find(|known| known.id == profile.id.as_str())
@@ -167,7 +165,7 @@ impl Planner<'_> {
             .find_map(|(key, _)| self.unconfirmed_server(issuers, provider, key))?;
 
         // An export has the token endpoint, although nobody may have confirmed it.
-        let may_be_export = self.intent.omitted == Omitted::Removed
+        let may_be_export = self.is_declaration()
             && self.noted_server() == Some(&host)
             && !refreshes.iter().any(has_new_secret);
         (may_be_export || !self.is_issuer_named(issuers)).then_some(host)
@@ -177,7 +175,7 @@ impl Planner<'_> {
     fn is_issuer_named(&self, issuers: &Issuers) -> bool {
         let requests = &self.change.refreshes;
         let material = requests.iter().flat_map(|given| given.material.keys());
-        self.intent.login.is_some()
+        self.is_login()
             || self.change.connector.is_some()
             || requests.iter().any(|given| !given.token_url.is_empty())
             || (self.change.given().chain(material))
@@ -232,9 +230,8 @@ impl Planner<'_> {
             return Ok(());
         };
 
-        let stored = self.state.credentials.get(&new.id);
-        let old = stored.and_then(|credential| credential.refresh.as_ref());
-        let known = old.map_or_else(Vec::new, |old| issuers.open_scopes(&old.config));
+        let old = self.stored_refresh(&new.id);
+        let known = old.map_or_else(Vec::new, |(_, old)| issuers.open_scopes(&old.config));
         let mut in_scopes = issuers.open_scopes(config).into_iter();
         let unconfirmed = self.unconfirmed_server(issuers, provider, &new.id.key);
         let Some(host) = unconfirmed.or(in_scopes.find(|host| !known.contains(host))) else {
@@ -259,10 +256,10 @@ impl Planner<'_> {
             "" => format!("https://{issuer}"),
             url => inert(url).into_owned(),
         };
-        if self.intent.omitted == Omitted::Removed {
+        if self.is_declaration() {
             return format!("set refresh.token_url to {url} in the file");
         }
-        if !self.intent.is_patch() {
+        if !self.is_patch() {
             return format!("add --token-url {url}");
         }
 

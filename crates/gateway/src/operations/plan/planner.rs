@@ -3,19 +3,18 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use evermint_core::credential::Credential;
-use evermint_core::id::CredentialKey;
+use evermint_core::credential::{Credential, Refresh};
+use evermint_core::id::{CredentialId, CredentialKey};
 use evermint_core::identity::{IDENTITY, Identity};
-use evermint_core::profile::Profile;
 use evermint_core::profile::binding::Binding;
 use evermint_core::profile::catalog::CatalogEntry;
 use evermint_core::profile::tenant::Tenancy;
+use evermint_core::profile::{MaterialSpec, Profile, RefreshSpec};
 use evermint_core::provider::Provider;
 use evermint_core::state::State;
 use evermint_core::strategy::Strategy;
 
-use super::change::ProviderChange;
-use super::intent::Intent;
+use super::change::{Mode, ProviderChange};
 use crate::operations::secrets::Sealer;
 use crate::ports::Ports;
 
@@ -34,8 +33,6 @@ pub(super) struct Planner<'a> {
     pub(super) ports: &'a Ports,
     pub(super) sealer: Sealer<'a>,
     pub(super) change: &'a ProviderChange,
-    /// How the change relates to what is stored, according to its mode.
-    pub(super) intent: Intent,
     /// The provider or connector before the change; `None` if the change creates it.
     pub(super) stored: Option<&'a Provider>,
     /// The provider's profile, with the scope in which it was found.
@@ -45,6 +42,30 @@ pub(super) struct Planner<'a> {
 }
 
 impl<'a> Planner<'a> {
+    /// Whether the change describes the whole object, as a file of `evermint apply` does. What it
+    /// leaves out is removed, and values that are stored already cause no write.
+    pub(super) fn is_declaration(&self) -> bool {
+        self.change.mode == Mode::Declare
+    }
+
+    /// Whether the change edits single fields of an existing object.
+    pub(super) fn is_patch(&self) -> bool {
+        self.change.mode == Mode::Update
+    }
+
+    pub(super) fn is_login(&self) -> bool {
+        matches!(self.change.mode, Mode::BeginLogin | Mode::Login)
+    }
+
+    /// The stored credential `id` and its refresh, if it has one.
+    pub(super) fn stored_refresh(
+        &self,
+        id: &CredentialId,
+    ) -> Option<(&'a Credential, &'a Refresh)> {
+        let credential = self.state.credentials.get(id)?;
+        Some((credential, credential.refresh.as_ref()?))
+    }
+
     /// The stored credentials.
     pub(super) fn credentials(&self) -> impl Iterator<Item = &'a Arc<Credential>> + use<'a> {
         let state = self.state;
@@ -57,7 +78,7 @@ impl<'a> Planner<'a> {
     /// needs no version check, so identical updates do not conflict. Only an editor may overwrite
     /// what another caller has just written.
     pub(super) fn restates_settings(&self) -> bool {
-        self.permissions.is_editor && self.intent.is_patch()
+        self.permissions.is_editor && self.is_patch()
     }
 
     /// Replaces settings, under whichever of their names they are stored.
@@ -135,13 +156,11 @@ impl<'a> Planner<'a> {
             .credentials
             .first()
             .or_else(|| self.change.refreshes.first()?.key.as_ref());
-        let profile = self.profile;
-        let spec =
-            profile.and_then(|profile| profile.refresh_spec(key, Strategy::OAuth2RefreshToken));
-        profile
-            .zip(spec)
-            .map(|(profile, spec)| profile.tenancy(spec, &provider.config, material))
-            .unwrap_or_default()
+        let tenancy = self.profile.and_then(|profile| {
+            let spec = profile.refresh_spec(key, Strategy::OAuth2RefreshToken)?;
+            Some(profile.tenancy(spec, &provider.config, material))
+        });
+        tenancy.unwrap_or_default()
     }
 }
 
@@ -153,4 +172,14 @@ pub(super) fn host_of(address: &str) -> Option<String> {
         host => Binding::below(&format!("https://{host}")),
     };
     Some(binding?.host)
+}
+
+/// The ways of minting of all of the profile's credentials.
+pub(crate) fn all_specs(profile: &Profile) -> impl Iterator<Item = &RefreshSpec> {
+    profile.credentials.iter().flat_map(|c| &c.refresh)
+}
+
+/// The material of all of the profile's strategies.
+pub(super) fn all_material(profile: &Profile) -> impl Iterator<Item = &MaterialSpec> {
+    all_specs(profile).flat_map(|spec| &spec.material)
 }

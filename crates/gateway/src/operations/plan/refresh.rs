@@ -6,7 +6,7 @@
 //! stored value is filled in. A refresh is *moved* if it sends its secrets to another endpoint than
 //! before, and may then keep none.
 //!
-//! A *declaration* (`Omitted::Removed`) comes from a file of `evermint apply`, and describes the
+//! A *declaration*   comes from a file of `evermint apply`, and describes the
 //! whole refresh. A *patch* changes single fields.
 
 use std::collections::BTreeSet;
@@ -24,9 +24,8 @@ use evermint_core::strategy::Strategy::{self, OAuth2RefreshToken};
 use evermint_core::suggest;
 use evermint_seal::refresh_token::USER_FILE;
 
-use super::check::RefreshToken;
+use super::change::Mode;
 use super::grant::moved;
-use super::intent::{LoginStep, Omitted};
 use super::material::{Sorted, declared_name, is_material};
 use super::names::is_setting;
 use super::planner::Planner;
@@ -114,7 +113,7 @@ impl Planner<'_> {
 
         if let Some((base, stored)) = self.base(request.as_ref()) {
             let spec = self.profile.and_then(|profile| profile.spec_of(base));
-            if self.intent.omitted == Omitted::Removed {
+            if self.is_declaration() {
                 self.keep_strategy(spec, stored, &mut request);
             } else {
                 concerns_refresh |= self.deletes_from(base, spec);
@@ -135,25 +134,25 @@ impl Planner<'_> {
         }
         concerns_refresh |= settings.len() != self.change.config.len();
 
+        let mut sorted = Sorted {
+            served: self.change.credentials.clone(),
+            settings,
+            refresh: request,
+            has_material: false,
+        };
         // A request that configures a refresh names its material explicitly, so the profile is not
         // used to find more.
-        let profile = if self.intent.omitted == Omitted::KeptIfNeeded {
-            None
-        } else {
-            self.profile
-        };
-        let mut sorted = Sorted::new(
-            fields,
-            profile,
-            self.change.credentials.clone(),
-            settings,
-            request,
-        );
+        if let Some(profile) = self.profile
+            && self.change.mode != Mode::Configure
+        {
+            profile.unfold_base_url(&mut sorted.settings);
+            sorted.take_material(fields, profile);
+        }
         self.check_no_key(&sorted)?;
         self.take_material_of_strategy(&mut sorted);
 
         // A patch that says nothing about the refresh leaves it alone.
-        if self.intent.is_patch() && !concerns_refresh && !sorted.has_material {
+        if self.is_patch() && !concerns_refresh && !sorted.has_material {
             sorted.refresh = None;
         }
         Ok(sorted)
@@ -206,13 +205,13 @@ impl Planner<'_> {
             connector.keep_alive_ms.is_some()
                 || change.given().chain(change.deleted()).next().is_some()
         });
-        if changes_app || self.intent.login.is_some() {
+        if changes_app || self.is_login() {
             self.check_login(request.get_or_insert_default())?;
         }
 
         // Without its refresh token, only the login page tells a new app for users from one for
         // client credentials.
-        let declares_app = self.intent.omitted == Omitted::Removed
+        let declares_app = self.is_declaration()
             && self.stored.is_none()
             && change.config.contains_key(setting::PAGE);
         if declares_app && let Some(request) = &mut request {
@@ -353,11 +352,10 @@ impl Planner<'_> {
         provider: &Provider,
         first: Option<RefreshRequest>,
     ) -> Result<Vec<PlannedRefresh>, Error> {
-        let mut planned = Vec::from_iter(
-            first
-                .map(|first| self.first_refresh(provider, first))
-                .transpose()?,
-        );
+        let mut planned = Vec::new();
+        if let Some(first) = first {
+            planned.push(self.first_refresh(provider, first)?);
+        }
         for request in self.change.refreshes.iter().skip(1) {
             let next = self.refresh(provider, request.clone())?;
             if planned.iter().any(|other| other.id == next.id) {
@@ -385,20 +383,12 @@ impl Planner<'_> {
         mut merged: RefreshRequest,
     ) -> Result<PlannedRefresh, Error> {
         let stored_material = |new: &PlannedRefresh| {
-            Some(
-                &self
-                    .state
-                    .credentials
-                    .get(&new.id)?
-                    .refresh
-                    .as_ref()?
-                    .config
-                    .material,
-            )
+            let (_, old) = self.stored_refresh(&new.id)?;
+            Some(&old.config.material)
         };
 
         // A request that is complete by itself replaces the stored proof, and keeps the rest.
-        if self.intent.omitted == Omitted::KeptIfNeeded
+        if self.change.mode == Mode::Configure
             && let [given] = &self.change.refreshes[..]
         {
             let alone = self.refresh(provider, given.clone());
@@ -418,8 +408,8 @@ impl Planner<'_> {
         }
 
         let mut new = self.refresh(provider, merged.clone())?;
-        if self.intent.omitted != Omitted::Removed
-            && self.intent.login.is_none()
+        if !self.is_declaration()
+            && !self.is_login()
             && let Some(restricted) = self.with_restrictions(provider, merged, &new)?
         {
             new = self.refresh(provider, restricted)?;
@@ -431,7 +421,7 @@ impl Planner<'_> {
             && stored_material(&new).is_some_and(|old| {
                 old.get("client_id") != new.plan.config.material.get("client_id")
             });
-        if self.intent.login.is_some() && provider.is_plain() && (new.is_moved || is_registered) {
+        if self.is_login() && provider.is_plain() && (new.is_moved || is_registered) {
             let anew = self
                 .sort(&mut RequestValidator::default(), StoredClient::Dropped)?
                 .refresh;
@@ -448,9 +438,7 @@ impl Planner<'_> {
         mut merged: RefreshRequest,
         alone: &PlannedRefresh,
     ) -> RefreshRequest {
-        let stored = self.state.credentials.get(&alone.id);
-        let Some((credential, old)) = stored.and_then(|c| Some((c, &c.refresh.as_ref()?.config)))
-        else {
+        let Some((credential, Refresh { config: old, .. })) = self.stored_refresh(&alone.id) else {
             return given.clone();
         };
 
@@ -504,9 +492,7 @@ impl Planner<'_> {
         new: &PlannedRefresh,
     ) -> Result<Option<RefreshRequest>, Error> {
         let strategy = new.plan.config.strategy;
-        let stored = self.state.credentials.get(&new.id);
-        let Some((credential, old)) = stored.and_then(|c| Some((c, &c.refresh.as_ref()?.config)))
-        else {
+        let Some((credential, Refresh { config: old, .. })) = self.stored_refresh(&new.id) else {
             return Ok(None);
         };
         if old.strategy == strategy {
@@ -570,14 +556,14 @@ impl Planner<'_> {
         if lacks_token
             && old_strategy.is_some()
             && stored.contains_key(REFRESH_TOKEN)
-            && self.intent.login.is_none()
+            && !self.is_login()
         {
             request.strategy = old_strategy;
             request.kept.insert(REFRESH_TOKEN.to_owned());
         }
         let kept = fill_in_kept(&mut request, spec, &stored)?;
 
-        if self.intent.login.is_some() && request.strategy != Some(OAuth2RefreshToken) {
+        if self.is_login() && request.strategy != Some(OAuth2RefreshToken) {
             // No user grants the scopes in such a login, so each mint asks for them.
             let scopes = provider
                 .config
@@ -589,28 +575,24 @@ impl Planner<'_> {
         // Decide whether a missing refresh token is an error. An OAuth app may lack one until
         // somebody logs in, but such an app must not replace a working grant. A login has one only
         // in its last step, and a connector never, because its users bring their own.
-        let may_await_login = (self.intent.omitted == Omitted::Removed || old_strategy.is_some())
+        let may_await_login = (self.is_declaration() || old_strategy.is_some())
             && !known.is_some_and(|credential| credential.has_working_grant());
-        let needs_token = match self.intent.login {
-            Some(step) => step == LoginStep::Finish,
-            None => !may_await_login && self.change.connector.is_none(),
-        };
-        let token = if needs_token {
-            RefreshToken::Required
-        } else {
-            RefreshToken::Optional
+        let needs_token = match self.change.mode {
+            Mode::Login => true,
+            Mode::BeginLogin => false,
+            _ => !may_await_login && self.change.connector.is_none(),
         };
 
         let mut fields = self.change.problems.clone();
         let key = request.key.clone();
-        let plan = self.check_refresh(&mut fields, provider, request, token);
+        let plan = self.check_refresh(&mut fields, provider, request, needs_token);
         let (key, mut plan) = fields.finish(|| key.zip(plan))?;
 
         // A file of `evermint apply` cannot state what a login has found out, so that is kept for
         // as long as the refresh has not moved.
         let is_moved = old.is_some_and(|old| self.is_moved(old, &stored, &plan));
         if let Some(old) = old
-            && self.intent.omitted == Omitted::Removed
+            && self.is_declaration()
             && !is_moved
         {
             keep_login_facts(old, &kept, &mut plan);

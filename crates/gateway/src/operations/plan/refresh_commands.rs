@@ -13,7 +13,7 @@
 //! the other commands of the same change, which wait if a mint has to test the refresh. A
 //! *declaration* comes from a file of `evermint apply`, and a *patch* changes single fields.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use evermint_core::command::{
     AmendRefresh, ApplyPlan, Command, ConfigureRefresh, NewRefresh, ReplaceGrant,
@@ -27,9 +27,9 @@ use evermint_core::spent::{Fingerprint, REFRESH_TOKEN};
 use evermint_proto::reason::Reason;
 use evermint_seal::refresh_token::{self, USER_FILE};
 
+use super::change::Mode;
 use super::diff::Diff;
 use super::grant::{is_accepted, known_elsewhere, moved};
-use super::intent::{Omitted, Unchanged};
 use super::planner::Planner;
 use super::stages::{PlannedRefresh, Token};
 use crate::error::{self, Error};
@@ -92,8 +92,7 @@ impl Planner<'_> {
         command: &mut ApplyPlan,
         changes: &mut Diff,
     ) -> Result<Option<Position>, Error> {
-        let known = self.state.credentials.get(&new.id);
-        let Some((credential, old)) = known.and_then(|c| Some((c, c.refresh.as_ref()?))) else {
+        let Some((credential, old)) = self.stored_refresh(&new.id) else {
             changes.add(format!("refresh.{}", new.id.key), "", "(minted)");
             self.replace(provider, None, new, command)?;
             return Ok(None);
@@ -150,7 +149,7 @@ impl Planner<'_> {
         }
 
         // A declaration that changes nothing about this refresh needs no command.
-        if self.intent.unchanged == Unchanged::Skipped && changes.fields.len() == earlier_fields {
+        if self.is_declaration() && changes.fields.len() == earlier_fields {
             new.token = Token::Kept;
             return Ok(None);
         }
@@ -163,7 +162,7 @@ impl Planner<'_> {
         // The refresh is amended, and not replaced, if its grant stays or if only its timing
         // changes. The latter does not apply to a request that configures the refresh with all of
         // its secrets, which starts anew.
-        let is_complete = self.intent.omitted == Omitted::KeptIfNeeded
+        let is_complete = self.change.mode == Mode::Configure
             && new.kept.is_empty()
             && !new.plan.secrets.is_empty();
         let changes_only_timing = is_same_request && *old.config != *config && !is_complete;
@@ -173,7 +172,7 @@ impl Planner<'_> {
         // anew, unless a mint is awaited anyway.
         let has_minted = credential.value.is_some();
         let awaits_mint = old.failures() > 0 || old.pending().is_some();
-        let is_repeated = is_same_request && self.intent.is_patch() && has_minted && awaits_mint;
+        let is_repeated = is_same_request && self.is_patch() && has_minted && awaits_mint;
         let keeps_client =
             self.is_amendable_without_grant(old, new) && (is_tested || is_repeated || withdraws);
         if !(keeps_grant || keeps_client || changes_only_timing) {
@@ -219,7 +218,7 @@ impl Planner<'_> {
         changes: &mut Diff,
     ) -> bool {
         let config = &new.plan.config;
-        let is_declared_otherwise = self.intent.omitted == Omitted::Removed
+        let is_declared_otherwise = self.is_declaration()
             && credential
                 .amendments()
                 .iter()
@@ -434,42 +433,31 @@ impl Planner<'_> {
 
 /// Puts the stored refresh token into a plan that keeps its grant, in place of the token that the
 /// caller has given.
-fn keep_grant(
-    old: &Refresh,
-    PlannedRefresh {
-        plan,
-        stored,
-        token,
-        ..
-    }: &mut PlannedRefresh,
-) {
+fn keep_grant(old: &Refresh, new: &mut PlannedRefresh) {
+    let (plan, stored, is_spent) = (&mut new.plan, &new.stored, new.token == Token::Spent);
+
     // gcloud's credential file contains the client as well as the token. If its token is spent, or
     // only one of the two refreshes has such a file, all of the stored material stays.
     let has_file = plan.secrets.contains_key(USER_FILE);
-    if has_file != stored.contains_key(USER_FILE) || (has_file && *token == Token::Spent) {
+    if has_file != stored.contains_key(USER_FILE) || (has_file && is_spent) {
         plan.config.material.clone_from(&old.config.material);
         plan.secrets.clone_from(stored);
     }
 
-    let name = || REFRESH_TOKEN.to_owned();
-    plan.secrets.remove(REFRESH_TOKEN);
-    plan.secrets.extend(
-        stored
-            .get(REFRESH_TOKEN)
-            .map(|token| (name(), token.clone())),
-    );
+    copy_refresh_token(stored, &mut plan.secrets);
 
     // An expiry that came with a spent token does not apply to the stored one.
-    if *token == Token::Spent {
-        let ends = &mut plan.config.material_ends;
-        ends.remove(REFRESH_TOKEN);
-        ends.extend(
-            old.config
-                .material_ends
-                .get(REFRESH_TOKEN)
-                .map(|end| (name(), *end)),
-        );
+    if is_spent {
+        copy_refresh_token(&old.config.material_ends, &mut plan.config.material_ends);
     }
+}
+
+/// Gives `to` the entry that `from` has for the refresh token, or none.
+fn copy_refresh_token<T: Clone>(from: &BTreeMap<String, T>, to: &mut BTreeMap<String, T>) {
+    match from.get(REFRESH_TOKEN) {
+        Some(entry) => to.insert(REFRESH_TOKEN.to_owned(), entry.clone()),
+        None => to.remove(REFRESH_TOKEN),
+    };
 }
 
 /// The names of the secrets that differ between `a` and `b`, or that only one of them has.

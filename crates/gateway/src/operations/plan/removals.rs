@@ -7,7 +7,6 @@ use evermint_core::profile::DEFAULT_MARK;
 use evermint_core::profile::login::setting;
 
 use super::clouds::AZURE_DOMAIN;
-use super::intent::Omitted;
 use super::planner::Planner;
 
 /// Everything that a change removes, whether it says so or leaves it out of a declaration.
@@ -36,7 +35,7 @@ impl<'a> Planner<'a> {
         };
 
         if let Some(stored) = self.stored
-            && self.intent.omitted == Omitted::Removed
+            && self.is_declaration()
         {
             for (name, value) in &stored.config {
                 // These settings keep a key from further hosts. Leaving them out of a file does not

@@ -16,12 +16,12 @@ use evermint_core::destinations::{
 use evermint_core::id::{CredentialId, CredentialKey, Name};
 use evermint_core::provider::{Provider, Route};
 
-use super::intent::{LoginStep, Omitted};
+use super::change::Mode;
 use super::names::replaced_by;
 use super::planner::Planner;
 use super::stages::{PlannedLogin, PlannedRefresh, Steps};
 use crate::error::{self, Error};
-use crate::operations::destinations::{Moves, settings_command};
+use crate::operations::destinations::{Moves, new_credentials, settings_command};
 use crate::operations::route_plan::set_route_command;
 
 /// The results of this stage, besides the commands that it adds.
@@ -124,7 +124,8 @@ impl Planner<'_> {
         let pairs = moves.describe(&before, draft);
         if supplied.is_declaration {
             let declared = self.change.routes.iter().map(|new| new.name.clone());
-            moves.describe_new_credentials(&before, draft);
+            let new = new_credentials(&stored.credentials, draft.provider(), &draft.destinations());
+            moves.destinations.extend(new);
             moves.warn_of_stopped_routes(&before, draft, &declared.collect());
         }
         let waiting = self.wait_for_new_sources(&pairs, &supplied, steps)?;
@@ -220,17 +221,10 @@ impl Planner<'_> {
                 if !planned.stays_stopped {
                     supplied.set_routes.insert(new.name.clone());
                 }
-                let stored = self
-                    .state
-                    .routes
-                    .get(&(route.workspace.clone(), new.name.clone()));
-                let (stored, next) = (stored.map(|route| &**route), Some(route.provider));
-                (trial.moves).remove_from_old_provider(
-                    self.state,
-                    &self.ports.catalog,
-                    stored,
-                    next,
-                );
+                let key = (route.workspace.clone(), new.name.clone());
+                let stored = self.state.routes.get(&key).map(|route| &**route);
+                let (catalog, next) = (&self.ports.catalog, Some(route.provider));
+                (trial.moves).remove_from_old_provider(self.state, catalog, stored, next);
                 trial.draft.edit_route(&new.name, Some(route.clone()));
                 trial.routes.push(set_route_command(route));
             } else {
@@ -256,7 +250,7 @@ impl Planner<'_> {
     fn supplied(&self, keys: &[CredentialKey], steps: &Steps) -> Supplied {
         let mut supplied = Supplied {
             has_unfolded_url: !self.unfolded_urls().is_empty(),
-            is_declaration: self.intent.omitted == Omitted::Removed,
+            is_declaration: self.is_declaration(),
             has_profile: self.change.has_profile,
             ..Supplied::default()
         };
@@ -300,11 +294,11 @@ impl Planner<'_> {
                 }
                 // An amendment is a new source unless it only changes the timing.
                 Command::AmendRefresh(amend) => {
-                    let stored = self.state.credentials.get(&amend.credential);
-                    let old = stored.and_then(|credential| credential.refresh.as_ref());
-                    let is_same = old.is_some_and(|old| {
-                        old.config.with_timing_of(&amend.config) == amend.config
-                    });
+                    let is_same = self
+                        .stored_refresh(&amend.credential)
+                        .is_some_and(|(_, old)| {
+                            old.config.with_timing_of(&amend.config) == amend.config
+                        });
                     if !is_same || !amend.material.is_empty() {
                         supplied.values.insert(amend.credential.key.clone());
                     }
@@ -339,10 +333,10 @@ impl Planner<'_> {
         steps: &Steps,
     ) -> bool {
         let Some(stored) = self.stored else {
-            return provider.is_plain() && self.intent.login != Some(LoginStep::Begin);
+            return provider.is_plain() && self.change.mode != Mode::BeginLogin;
         };
-        if !provider.is_plain() || self.intent.login == Some(LoginStep::Begin) {
-            return self.intent.login.is_none() && stored.config != provider.config;
+        if !provider.is_plain() || self.change.mode == Mode::BeginLogin {
+            return !self.is_login() && stored.config != provider.config;
         }
 
         // Whether a server could be inferred from this setting. Without a profile, any one could
@@ -414,7 +408,7 @@ impl Planner<'_> {
         stored.is_some_and(|credential| credential.value.is_some())
             && !(new.plan.config.strategy.is_pushed() || new.lacks_login())
             && new.plan.expires_at.is_none()
-            && self.intent.login.is_none()
+            && !self.is_login()
     }
 
     /// Adds the commands that store the servers of `draft`, except for the `waiting` credentials.
@@ -427,7 +421,7 @@ impl Planner<'_> {
         steps: &mut Steps,
     ) {
         let command = &mut steps.command;
-        if !draft.stores_servers() || command.steps().next().is_none() {
+        if command.steps().next().is_none() {
             return;
         }
         let old = self.stored.map(|stored| stored.servers.clone());

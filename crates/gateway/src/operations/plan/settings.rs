@@ -94,8 +94,7 @@ impl Planner<'_> {
         ))
     }
 
-    /// Checks new base URLs with a query or plain HTTP, which depend on the replica's settings and
-    /// on the feature level.
+    /// Checks new base URLs with a query or plain HTTP, which depend on the replica's settings.
     fn check_base_urls(&self, provider: &Provider) -> Result<(), Error> {
         for (name, value) in &provider.config {
             let is_new = self

@@ -1,7 +1,6 @@
 //! The values that pass from one stage of the planner to the next.
 //!
-//! The stages produce `Merged`, `Requested`, `Draft`, `Steps` and `Planned`. Each takes the value of
-//! the previous one, so the types fix the order in which they run.
+//! The stages complete a `Draft`, turn it into `Steps`, and return those as `Planned`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -62,21 +61,6 @@ impl PlannedRefresh {
     }
 }
 
-/// The stored provider with the operator's input applied to it.
-pub(super) struct Merged {
-    pub(super) provider: Provider,
-    pub(super) refreshes: Vec<PlannedRefresh>,
-}
-
-/// [`Merged`], plus the values from a login. The role that a change needs is decided from this
-/// stage: it has everything that the caller can influence, and the planner has not yet removed any
-/// settings by itself.
-pub(super) struct Requested {
-    pub(super) provider: Provider,
-    pub(super) refreshes: Vec<PlannedRefresh>,
-    pub(super) lookups: LoginLookups,
-}
-
 /// The object as it is going to be stored.
 pub(super) struct Draft {
     pub(super) provider: Provider,
@@ -107,6 +91,7 @@ pub(crate) struct LoginLookups {
 }
 
 /// The command that stores a draft, and its effects.
+#[derive(Default)]
 pub(super) struct Steps {
     /// The planned refreshes. Building the command also records how their refresh tokens relate to
     /// the stored ones.
@@ -115,18 +100,6 @@ pub(super) struct Steps {
     pub(super) changes: Diff,
     /// The position of an identical change that is still being tested.
     pub(super) repeats: Option<Position>,
-}
-
-impl Steps {
-    /// No command yet.
-    pub(super) fn new(refreshes: Vec<PlannedRefresh>, changes: Diff) -> Self {
-        Self {
-            refreshes,
-            command: ApplyPlan::default(),
-            changes,
-            repeats: None,
-        }
-    }
 }
 
 /// A change that has passed all checks.

@@ -39,13 +39,8 @@ impl Operations {
                     .for_key(&credential.id.key)
                     .host_of(origin)
             });
-        let reported = self.report_key(
-            permit,
-            credential,
-            KeyOutcome::Refused {
-                host: host.unwrap_or_default(),
-            },
-        );
+        let host = host.unwrap_or_default();
+        let reported = self.report_key(permit, credential, KeyOutcome::Refused { host });
 
         // Only a key command can supply another key. Tell the reader whether it is about to run.
         let credential = reported.as_ref().unwrap_or(credential);

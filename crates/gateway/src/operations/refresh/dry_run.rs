@@ -48,30 +48,24 @@ impl MintDeadline for DryRunDeadline {
 }
 
 impl DryRun {
-    fn step(
-        &mut self,
-        name: &'static str,
-        outcome: Outcome,
-        detail: impl Into<String>,
-        remedy: &str,
-    ) {
+    fn step(&mut self, name: &str, outcome: Outcome, detail: impl ToString, remedy: &str) {
         self.0.steps.push(v1::TestStep {
             name: name.to_owned(),
             outcome: outcome.into(),
-            detail: detail.into(),
+            detail: detail.to_string(),
             remedy: remedy.to_owned(),
         });
     }
 
-    fn passed(&mut self, name: &'static str, detail: impl Into<String>) {
+    fn passed(&mut self, name: &str, detail: impl ToString) {
         self.step(name, Outcome::Passed, detail, "");
     }
 
-    fn skipped(&mut self, name: &'static str, detail: impl Into<String>) {
+    fn skipped(&mut self, name: &str, detail: impl ToString) {
         self.step(name, Outcome::Skipped, detail, "");
     }
 
-    fn failed(&mut self, name: &'static str, failure: &Failure) {
+    fn failed(&mut self, name: &str, failure: &Failure) {
         self.step(name, Outcome::Failed, &failure.cause, &failure.remedy);
     }
 
@@ -204,12 +198,7 @@ impl Operations {
         for (output, sealed) in &value.outputs {
             let context = Context::value(&credential.id, output);
             if let Err(problem) = self.try_open(&context, sealed)? {
-                run.step(
-                    STEP,
-                    Outcome::Failed,
-                    problem.to_string(),
-                    "set the value again",
-                );
+                run.step(STEP, Outcome::Failed, problem, "set the value again");
                 return Ok(());
             }
         }
@@ -241,12 +230,7 @@ impl Operations {
         let problems = self.ports.policy.check(None, config, &supplied);
         for problem in &problems {
             let remedy = "configure the refresh again";
-            run.step(
-                "configuration",
-                Outcome::Failed,
-                problem.to_string(),
-                remedy,
-            );
+            run.step("configuration", Outcome::Failed, problem, remedy);
         }
 
         if !problems.is_empty() {
@@ -287,7 +271,7 @@ impl Operations {
                 Ok(secret) => secrets.insert(name.clone(), secret),
                 Err(problem) => {
                     let remedy = "configure the refresh again, with this material";
-                    run.step("material", Outcome::Failed, problem.to_string(), remedy);
+                    run.step("material", Outcome::Failed, problem, remedy);
                     return Ok(None);
                 }
             };

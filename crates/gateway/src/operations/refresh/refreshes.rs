@@ -47,19 +47,12 @@ impl Operations {
         request: RotateRequest,
     ) -> Result<Written<(RotationOutcome, CredentialId)>, Error> {
         // A login that gave only an access token leaves nothing with which to mint a new one.
-        if let Some(known) = self
-            .state()
-            .credentials
-            .get(&credential)
-            .filter(|c| !c.is_derived())
-            && known
-                .refresh
-                .iter()
-                .any(|r| r.config.strategy.consumes_material())
-            && self
-                .sealer()
-                .open_material(known)
-                .is_ok_and(|secrets| !has_refresh_token(&secrets))
+        let state = self.state();
+        if let Some(known) = state.credentials.get(&credential)
+            && !known.is_derived()
+            && (known.refresh.iter()).any(|r| r.config.strategy.consumes_material())
+            && let Ok(secrets) = self.sealer().open_material(known)
+            && !has_refresh_token(&secrets)
         {
             let message = "the credential has no refresh token; log in again to get a new token";
             return Err(error::new(
@@ -67,6 +60,7 @@ impl Operations {
                 message,
             ));
         }
+        drop(state);
 
         // Subscribed before the command is proposed, so that no later change is missed.
         let mut changes = self.ports.view.changes();
@@ -105,11 +99,7 @@ impl Operations {
             _ = call.caller.ended(&*self.replica.view) => RotationOutcome::Due,
         };
 
-        Ok(Written {
-            result: (rotation, credential),
-            position: written.position,
-            state: self.state(),
-        })
+        Ok(self.written((rotation, credential), written.position))
     }
 }
 

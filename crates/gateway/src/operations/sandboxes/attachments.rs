@@ -21,7 +21,6 @@ use evermint_core::provider::{Provider, Sandbox};
 use evermint_core::state::State;
 use evermint_core::suggestion::inert;
 use evermint_proto::reason::Reason;
-use evermint_seal::Context;
 use tokio::time::Instant;
 
 use super::Attachment as Pair;
@@ -282,11 +281,7 @@ impl Operations {
             ));
         }
 
-        let mut secrets = BTreeMap::new();
-        for (name, sealed) in &refresh.material {
-            let secret = self.open(&Context::material(&parent.id, name), sealed)?;
-            secrets.insert(name.clone(), secret);
-        }
+        let secrets = self.sealer().open_material(&parent)?;
 
         let strategy = refresh.config.strategy;
         let wanted = Narrowing {
@@ -368,18 +363,14 @@ fn parse_narrowing(
         .map_or(Ok(default_method), |text| text.parse());
     let by: NarrowBy = by.map_err(|problem: &str| invalid(BY, problem))?;
     if by != default_method && !spec.by.contains(&by) {
-        return Err(invalid(
-            BY,
-            &format!("must be {default_method} for this provider"),
-        ));
+        let problem = format!("must be {default_method} for this provider");
+        return Err(invalid(BY, &problem));
     }
 
     let keys = spec.keys.join(", ");
     if given.is_empty() {
-        return Err(invalid(
-            BY,
-            &format!("does not narrow the token by itself; add one of {keys}"),
-        ));
+        let problem = format!("does not narrow the token by itself; add one of {keys}");
+        return Err(invalid(BY, &problem));
     }
 
     let mut values = BTreeMap::new();
@@ -390,18 +381,14 @@ fn parse_narrowing(
             key => key,
         };
         if !spec.keys.iter().any(|known| known == key) {
-            return Err(invalid(
-                &written,
-                &format!(
-                    "is not a key by which this provider can be narrowed; it can narrow {keys}"
-                ),
-            ));
+            let problem = format!(
+                "is not a key by which this provider can be narrowed; it can narrow {keys}"
+            );
+            return Err(invalid(&written, &problem));
         }
         if values.insert(key.to_owned(), value).is_some() {
-            return Err(invalid(
-                &written,
-                &format!("is the same as {key}; give one of them"),
-            ));
+            let problem = format!("is the same as {key}; give one of them");
+            return Err(invalid(&written, &problem));
         }
     }
     Ok((by, values))

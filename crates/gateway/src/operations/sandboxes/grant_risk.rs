@@ -6,7 +6,7 @@
 use evermint_core::attachment::{GrantEffect, NarrowBy, NarrowSpec, Narrowed};
 use evermint_core::credential::{Credential, Verdict};
 use evermint_core::derived;
-use evermint_core::id::{CredentialId, ProviderId};
+use evermint_core::id::CredentialId;
 use evermint_core::provider::Provider;
 use evermint_core::state::State;
 use evermint_core::suggestion::inert;
@@ -43,56 +43,42 @@ pub(super) fn check_grant_risk(
 }
 
 impl Operations {
-    /// Fails if a narrowing turns out to have narrowed the provider's whole grant.
+    /// Waits for the mint that checks a grant after its first narrowing, and fails if the provider's
+    /// whole grant has shrunk.
     pub(crate) async fn check_grant_is_whole(
         &self,
         provider: &Provider,
         narrowed: Option<&Narrowed>,
         until: Instant,
     ) -> Result<(), Error> {
-        let Some(loss) = self.narrowing_loss(provider.id, narrowed, until).await else {
+        // Only a narrowing that uses up the provider's refresh token can do that.
+        let Some(Narrowed { key, narrowing }) = narrowed else {
             return Ok(());
         };
-        let message = format!("provider {} is attached, but {loss}", provider.name);
-        Err(error::new(Reason::FailedPrecondition, message))
-    }
-
-    /// Waits for the mint that checks a grant after its first narrowing. Returns cause and remedy
-    /// if the grant has shrunk.
-    async fn narrowing_loss(
-        &self,
-        provider: ProviderId,
-        narrowed: Option<&Narrowed>,
-        until: Instant,
-    ) -> Option<String> {
-        let parent = consumed_credential(provider, narrowed?)?;
+        if narrowing.by != NarrowBy::Grant || !narrowing.strategy.consumes_material() {
+            return Ok(());
+        }
+        let parent = CredentialId {
+            provider: provider.id,
+            key: key.base(),
+        };
 
         // Keep waiting while the check is outstanding. Then take the status if the grant has
         // shrunk.
         let checked = self.wait_for(until, |state| {
-            match state
-                .credentials
-                .get(&parent)
-                .and_then(|p| p.refresh.as_ref())
-            {
+            let credential = state.credentials.get(&parent);
+            match credential.and_then(|c| c.refresh.as_ref()) {
                 Some(refresh) if refresh.checks_grant() => None,
                 refresh => Some(refresh.filter(|r| r.shrinks()).map(|r| r.health().clone())),
             }
         });
-        let health = checked.await??;
-        (health.verdict == Verdict::NeedsReauthorization)
-            .then(|| format!("{}; {}", inert(&health.cause), health.remedy))
+        match checked.await.flatten() {
+            Some(health) if health.verdict == Verdict::NeedsReauthorization => {
+                let (name, cause, remedy) = (&provider.name, inert(&health.cause), &health.remedy);
+                let message = format!("provider {name} is attached, but {cause}; {remedy}");
+                Err(error::new(Reason::FailedPrecondition, message))
+            }
+            Some(_) | None => Ok(()),
+        }
     }
-}
-
-/// The credential whose refresh token the mints of a narrowing use up.
-fn consumed_credential(
-    provider: ProviderId,
-    Narrowed { key, narrowing }: &Narrowed,
-) -> Option<CredentialId> {
-    let spends = narrowing.by == NarrowBy::Grant && narrowing.strategy.consumes_material();
-    spends.then(|| CredentialId {
-        provider,
-        key: key.base(),
-    })
 }
