@@ -14,6 +14,8 @@ use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 use url::Url;
 
+use crate::failure;
+
 pub use crate::material_error::{MATERIAL_MAX, MaterialError};
 
 /// The material that a strategy accepts, and its other fixed properties.
@@ -283,12 +285,8 @@ impl<'a> Material<'a> {
 
     /// Checks that all required items exist.
     pub(crate) fn check_presence(&self, schema: &StrategySchema) -> Result<(), Failure> {
-        match schema
-            .fields()
-            .find(|field| self.lacks(field))
-            .map(|field| field.name)
-        {
-            Some(name) => Err(bad_material(name, MaterialError::Missing)),
+        match schema.fields().find(|field| self.lacks(field)) {
+            Some(field) => Err(bad_material(field.name, MaterialError::Missing)),
             None => Ok(()),
         }
     }
@@ -354,13 +352,11 @@ impl<'a> Material<'a> {
 
 /// The failure of a mint because of invalid material.
 pub(crate) fn bad_material(name: &str, problem: impl Display) -> Failure {
-    Failure {
-        class: FailureClass::ConfigRefused,
-        cause: format!("material {name} {problem}"),
-        remedy: format!("configure the refresh again, with {name}"),
-        kind: Default::default(),
-        retry_after_ms: None,
-    }
+    failure::new(
+        FailureClass::ConfigRefused,
+        format!("material {name} {problem}"),
+        format!("configure the refresh again, with {name}"),
+    )
 }
 
 /// The items of a comma-separated list.

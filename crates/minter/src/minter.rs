@@ -30,11 +30,11 @@ use crate::failure::redact::Redactor;
 use crate::http::transport::NoAnswer;
 use crate::limits::issuer_limiter::IssuerLimiter;
 use crate::material::{FieldError, Material, MaterialError};
-use crate::narrow;
 use crate::oauth::dialect;
 use crate::oauth::exchange::Proof;
 use crate::strategy::{refresher, revocation};
 use crate::{Error, login, material, strategy};
+use crate::{failure, narrow};
 
 /// Maximum number of scopes of one refresh.
 const SCOPES_MAX: usize = 64;
@@ -269,13 +269,7 @@ impl Prober for HttpMinter {
 
     async fn explain(&self, order: MintOrder) -> Result<String, Failure> {
         let strategy = order.config.strategy;
-        let unsent = |cause: String| Failure {
-            class: FailureClass::Unsent,
-            cause,
-            remedy: String::new(),
-            kind: Default::default(),
-            retry_after_ms: None,
-        };
+        let unsent = |cause: String| failure::new(FailureClass::Unsent, cause, "");
 
         if matches!(strategy, Strategy::Exec | Strategy::External) {
             return Err(unsent(format!("{strategy} sends no request")));

@@ -9,6 +9,7 @@ use evermint_core::mint::{Failure, FailureClass, MintDeadline};
 use evermint_core::secret::Secret;
 use evermint_runtime::external_file;
 
+use crate::failure;
 use crate::host::allowed_workspaces::TokenDirectory;
 use crate::http::deadline::within_deadline;
 use crate::material::bad_material;
@@ -130,13 +131,11 @@ impl TokenFiles {
 
 /// The failure of a mint because its token file cannot be used now.
 pub(crate) fn unreadable_file(field: &str, problem: &str) -> Failure {
-    Failure {
-        class: FailureClass::Unsent,
-        cause: format!("the file in material {field} {problem}"),
-        remedy: "check the process that writes this file on every replica".to_owned(),
-        kind: Default::default(),
-        retry_after_ms: None,
-    }
+    failure::new(
+        FailureClass::Unsent,
+        format!("the file in material {field} {problem}"),
+        "check the process that writes this file on every replica",
+    )
 }
 
 fn describe_io_error(error: &std::io::Error) -> &'static str {

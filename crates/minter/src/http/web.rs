@@ -75,7 +75,12 @@ impl WebClient {
         // kube-apiserver serves its keys only as the media type of RFC 7517 §8.5.
         let types = HeaderValue::from_static("application/json, application/jwk-set+json");
         request.headers.insert(ACCEPT, types);
-        self.read(request, url).await
+        let answer = self.send(request).await?;
+        let (url, status) = (url.to_owned(), answer.status);
+        if !status.is_success() {
+            return Err(WebError::Status { url, status });
+        }
+        Ok(answer.body.ok_or(WebError::TooLong { url })?.to_vec())
     }
 
     /// Checks that `issuers.allow_endpoints` lists a URL that a user has chosen.
@@ -120,20 +125,5 @@ impl WebClient {
                 WebError::NoResponse { cause }
             }
         })
-    }
-
-    async fn read(&self, outgoing: IssuerRequest, url: &str) -> Result<Vec<u8>, WebError> {
-        let answer = self.send(outgoing).await?;
-        if !answer.status.is_success() {
-            return Err(WebError::Status {
-                url: url.to_owned(),
-                status: answer.status,
-            });
-        }
-        let body = answer.body;
-        let body = body.ok_or_else(|| WebError::TooLong {
-            url: url.to_owned(),
-        })?;
-        Ok(body.to_vec())
     }
 }

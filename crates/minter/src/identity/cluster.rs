@@ -10,14 +10,14 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use evermint_core::cluster_issuer::ASSERTION_LIFETIME;
 use evermint_core::identity::{AUDIENCE, IDENTITY, default_audience};
-use evermint_core::mint::{Failure, Minted};
+use evermint_core::mint::{Failure, FailureClass, Minted};
 use evermint_core::origin::Origin;
 use evermint_core::secret::Secret;
 use evermint_core::strategy::Strategy;
-use serde_json::json;
+use serde_json::{Map, json};
 
-use super::unsent::unsent;
 use crate::context::Attempt;
+use crate::failure::{self, unsent};
 use crate::material::bad_material;
 use crate::oauth::assertion::AssertionClaims;
 
@@ -52,29 +52,21 @@ impl Attempt<'_> {
         })?;
 
         let sub = subject.to_string();
-        let mut claims = AssertionClaims {
+        let now = self.context.skews.now(url);
+        let claims = AssertionClaims {
             iss: &key.issuer,
             sub: Some(&sub),
             aud: audience,
-            ..AssertionClaims::dated(
-                self.context.skews.now(url),
-                lifetime(self.config.strategy, url),
-            )
+            more: Map::from_iter([("workspace".to_owned(), workspace.as_str().into())]),
+            ..AssertionClaims::dated(now, lifetime(self.config.strategy, url))
         };
-        claims
-            .more
-            .insert("workspace".to_owned(), workspace.as_str().into());
 
         let header = json!({"alg": "RS256", "typ": "JWT", "kid": key.id});
         let message = [header, json!(claims)]
             .map(|part| URL_SAFE_NO_PAD.encode(part.to_string()))
             .join(".");
-        let damaged = || {
-            unsent(
-                "the cluster's key does not sign".to_owned(),
-                "`evermint cluster identity rotate --revoke` replaces it",
-            )
-        };
+        let remedy = "`evermint cluster identity rotate --revoke` replaces it";
+        let damaged = || unsent("the cluster's key does not sign", remedy);
         let signature = sign(&key.private, &message).ok_or_else(damaged)?;
 
         // `refuse_echoed_assertion` later looks for the signature in the response.
@@ -100,11 +92,8 @@ impl Attempt<'_> {
         let values = minted.extra_outputs.values().chain([&minted.token]);
         if values.filter_map(Secret::expose_str).any(has_signature) {
             let cause = "the issuer returned the cluster's assertion in place of a token";
-            let failure = unsent(cause.to_owned(), "check the token endpoint and token_field");
-            return Err(Failure {
-                class: evermint_core::mint::FailureClass::ConfigRefused,
-                ..failure
-            });
+            let remedy = "check the token endpoint and token_field";
+            return Err(failure::new(FailureClass::ConfigRefused, cause, remedy));
         }
         Ok(minted)
     }

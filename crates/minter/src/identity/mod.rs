@@ -6,7 +6,6 @@ mod cluster;
 pub(crate) mod cluster_keys;
 pub(crate) mod host;
 mod replica;
-mod unsent;
 
 use evermint_core::identity::{AUDIENCE, IDENTITY, Identity, REPLACED};
 use evermint_core::mint::FailureKind;

@@ -41,9 +41,8 @@ impl HttpMinter {
         request: &HostRequest,
     ) -> Result<String, Failure> {
         let deadline = FixedDeadline::after(2 * FETCH_TIMEOUT);
-        self.setup(config, &BTreeMap::new())
-            .attempt_until(deadline)
-            .host_principal(request)
-            .await
+        let secrets = BTreeMap::new();
+        let attempt = self.setup(config, &secrets).attempt_until(deadline);
+        Ok(attempt.ask_host(request).await?.principal)
     }
 }

@@ -21,6 +21,7 @@ use zeroize::Zeroizing;
 use super::retry::Retries;
 use super::{account, connection};
 use crate::context::Attempt;
+use crate::failure;
 use crate::http::transport::IssuerResponse;
 use crate::oauth::client;
 use crate::oauth::exchange::{AUTHORIZATION_CODE, ExchangeRequest, read_tokens, send_as_client};
@@ -125,13 +126,7 @@ async fn mint_with_code(
     let mut minted = tokens.into_minted(REFRESH_TOKEN, &Secret::from(""));
 
     // The code is used up, so no failure from here on can be retried.
-    let failed = |cause| Failure {
-        class: FailureClass::GrantRefused,
-        cause,
-        remedy: String::new(),
-        kind: Default::default(),
-        retry_after_ms: None,
-    };
+    let failed = |cause: String| failure::new(FailureClass::GrantRefused, cause, "");
 
     // Without a refresh token, the access token is stored in its place, unless that would replace a
     // working refresh token.

@@ -14,6 +14,7 @@ use url::Url;
 
 use super::retry::Retries;
 use crate::context::Attempt;
+use crate::failure;
 use crate::failure::classify::Proof;
 use crate::failure::redact::Redactor;
 use crate::http::transport::{IssuerRequest, IssuerResponse, NoAnswer};
@@ -81,12 +82,12 @@ async fn fetch(attempt: &Attempt<'_>, url: &str, token: &Secret) -> Result<Value
     let mut retries = Retries::default();
     loop {
         let request = IssuerRequest::bare(Method::GET, url).bearer(token.expose());
-        let request = request.map_err(|_| Failure {
-            class: FailureClass::UnknownRefusal,
-            cause: "the access token is not allowed in a header".to_owned(),
-            remedy: String::new(),
-            kind: Default::default(),
-            retry_after_ms: None,
+        let request = request.map_err(|_| {
+            failure::new(
+                FailureClass::UnknownRefusal,
+                "the access token is not allowed in a header",
+                "",
+            )
         })?;
         let failure = match attempt.call(request, &redactor, Proof::Static, json).await {
             Ok(document) => return Ok(document),

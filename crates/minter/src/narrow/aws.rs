@@ -8,15 +8,10 @@ use serde_json::{Map, Value};
 
 use super::error::{NarrowingError, PolicyError};
 use crate::material::{Material, ensure, list, object};
-
-const POLICY: &str = "policy";
-const POLICY_ARNS: &str = "policy_arns";
+use crate::strategy::aws::{POLICY, POLICY_ARNS, POLICY_ARNS_MAX};
 
 /// Maximum length of an inline session policy in characters.
 const POLICY_MAX: usize = 2048;
-
-/// Maximum number of managed session policies.
-const POLICY_ARNS_MAX: usize = 10;
 
 /// The name of a sandbox or client as the name of a session. It is padded with `_` or truncated,
 /// because AWS requires 2 to 64 characters.

@@ -25,6 +25,7 @@ use evermint_core::secret::Secret;
 use evermint_core::strategy::Strategy;
 
 use self::error::NarrowingError;
+use crate::failure;
 use crate::identity::serves_host_token;
 use crate::material::{FieldError, Material};
 
@@ -136,12 +137,12 @@ pub(crate) fn apply(config: &mut RefreshConfig, secrets: &mut Secrets) -> Result
     let Some(narrowing) = config.narrowing.clone() else {
         return Ok(());
     };
-    let values = canonical(config, secrets, &narrowing).map_err(|error| Failure {
-        class: FailureClass::ConfigRefused,
-        cause: format!("the narrowing does not fit the provider's refresh: {error}"),
-        remedy: "attach the provider again, with another narrowing".to_owned(),
-        kind: Default::default(),
-        retry_after_ms: None,
+    let values = canonical(config, secrets, &narrowing).map_err(|error| {
+        failure::new(
+            FailureClass::ConfigRefused,
+            format!("the narrowing does not fit the provider's refresh: {error}"),
+            "attach the provider again, with another narrowing",
+        )
     })?;
 
     if let Some(boundary) = values.get(ACCESS_BOUNDARY) {

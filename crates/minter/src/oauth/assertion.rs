@@ -8,13 +8,13 @@ use aws_lc_rs::digest::{SHA256, digest};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use evermint_core::mint::Failure;
+use evermint_core::secret::Secret;
 use evermint_files::{KeyKind, PrivateKey, certificates};
 use jsonwebtoken::{Algorithm, EncodingKey, Header};
 use rustls::pki_types::CertificateDer;
 use serde::Serialize;
 use serde_json::{Map, Value};
 use uuid::Uuid;
-use zeroize::Zeroizing;
 
 use crate::material::{FieldError, Material, MaterialError, bad_material};
 
@@ -34,13 +34,9 @@ pub(crate) struct AssertionSigner {
 }
 
 impl AssertionSigner {
-    /// Parses a private key and selects the algorithm that matches its type.
-    pub(crate) fn new(text: &str) -> Result<Self, MaterialError> {
-        Self::with_id(text, None)
-    }
-
-    /// `id` selects the key of a JWK set, and replaces the `kid` of a JWK.
-    fn with_id(text: &str, id: Option<&str>) -> Result<Self, MaterialError> {
+    /// Parses a private key and selects the algorithm that matches its type. `id` selects the key of
+    /// a JWK set, and replaces the `kid` of a JWK.
+    fn new(text: &str, id: Option<&str>) -> Result<Self, MaterialError> {
         let private = PrivateKey::parse(text.as_bytes(), id)?;
         let pem = private.pem();
         let pem = pem.as_bytes();
@@ -72,12 +68,12 @@ impl AssertionSigner {
         let set: Value = serde_json::from_str(text).unwrap_or_default();
         let mut keys = set["keys"].as_array().into_iter().flatten();
         let first = keys.find(|key| key["d"].is_string() && key["use"] != "enc");
-        Self::with_id(text, first.and_then(|key| key["kid"].as_str())).map(drop)
+        Self::new(text, first.and_then(|key| key["kid"].as_str())).map(drop)
     }
 
-    /// Like [`new`](Self::new), for RSA keys only.
+    /// Parses a private key, which has to be an RSA key.
     pub(crate) fn rsa(pem: &str) -> Result<Self, MaterialError> {
-        let signer = Self::new(pem)?;
+        let signer = Self::new(pem, None)?;
         if signer.header.alg != Algorithm::RS256 {
             return Err(MaterialError::NotRsaKey);
         }
@@ -91,7 +87,7 @@ impl AssertionSigner {
         [key, id, algorithm]: [&str; 3],
     ) -> Result<Self, FieldError> {
         let text = material.get(key).ok_or(MaterialError::Missing);
-        let signer = text.and_then(|text| Self::with_id(text, material.get(id)));
+        let signer = text.and_then(|text| Self::new(text, material.get(id)));
         let signer = signer.map_err(|problem| FieldError::new(key, problem.to_string()))?;
 
         // A configured algorithm has priority over the one that a JWK declares.
@@ -151,9 +147,9 @@ impl AssertionSigner {
         &self,
         claims: &AssertionClaims<'_>,
         field: &str,
-    ) -> Result<Zeroizing<String>, Failure> {
+    ) -> Result<Secret, Failure> {
         jsonwebtoken::encode(&self.header, claims, &self.key)
-            .map(Zeroizing::new)
+            .map(Secret::from)
             .map_err(|_| bad_material(field, "does not sign"))
     }
 }
@@ -227,10 +223,10 @@ mod tests {
             (&rcgen::PKCS_ED25519, Algorithm::EdDSA, "EdDSA", "PS256"),
         ] {
             let pem = pem(kind);
-            let signer = AssertionSigner::new(&pem.replace('\n', "\\n")).unwrap();
+            let signer = AssertionSigner::new(&pem.replace('\n', "\\n"), None).unwrap();
             assert_eq!(signer.header.alg, default);
             assert!(signer.algorithm(other).is_ok());
-            let problem = AssertionSigner::new(&pem)
+            let problem = AssertionSigner::new(&pem, None)
                 .unwrap()
                 .algorithm(unfit)
                 .err()
@@ -260,7 +256,7 @@ mod tests {
             ),
             ("-----BEGIN PRIVATE KEY-----", "cut off"),
         ] {
-            let problem = AssertionSigner::new(pem).err().unwrap();
+            let problem = AssertionSigner::new(pem, None).err().unwrap();
             assert!(
                 problem.to_string().contains(why) && !problem.to_string().contains("hunter2"),
                 "{problem}"
@@ -277,7 +273,9 @@ mod tests {
             .unwrap();
         let (mine, other) = (key.serialize_pem(), pem(&rcgen::PKCS_RSA_SHA256));
         let with = |key: &str, certificate: &str| {
-            AssertionSigner::new(key).unwrap().certificate(certificate)
+            AssertionSigner::new(key, None)
+                .unwrap()
+                .certificate(certificate)
         };
         let signer = with(&mine, &certificate.pem()).unwrap();
         assert_eq!(signer.header.alg, Algorithm::PS256);

@@ -322,7 +322,7 @@ async fn authenticate(attempt: &Attempt<'_>, request: &mut ExchangeRequest) -> R
             ..AssertionClaims::dated(now, ASSERTION_LIFETIME)
         };
         request.proof = Proof::Timestamped;
-        Secret::new(signer.sign(&claims, KEY)?.as_bytes())
+        signer.sign(&claims, KEY)?
     } else if let Some(path) = material.get(FILE) {
         request.proof = Proof::FromFile;
         attempt.read_token_file(FILE, path).await?

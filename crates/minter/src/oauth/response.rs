@@ -327,7 +327,7 @@ fn fields(body: &[u8], wanted: &str) -> Result<ResponseFields, UnusableResponse>
 }
 
 /// The body of a successful response, without white space and a byte order mark around it.
-fn body(answer: &IssuerResponse) -> Result<&[u8], UnusableResponse> {
+pub(crate) fn body(answer: &IssuerResponse) -> Result<&[u8], UnusableResponse> {
     if !answer.status.is_success() {
         return Err(UnusableResponse::Refusal);
     }

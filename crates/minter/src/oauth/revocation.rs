@@ -12,7 +12,7 @@ use crate::context::Attempt;
 use crate::http::form::basic;
 use crate::http::transport::IssuerRequest;
 use crate::material::{MaterialError, bad_material};
-use crate::oauth::exchange::{ExchangeRequest, RequestAuth};
+use crate::oauth::exchange::{ExchangeRequest, RequestAuth, send_as_client};
 use crate::oauth::response::UnusableResponse;
 use crate::oauth::{client, exchange};
 
@@ -43,11 +43,7 @@ pub(crate) async fn request(
     let classifier = attempt.classifier(&request.redactor, request.proof);
     let answer = match bearer_request {
         Some(bearer_request) => exchange::send(attempt, &classifier, bearer_request).await?,
-        None => {
-            exchange::send_as_client(attempt, &classifier, &request)
-                .await?
-                .0
-        }
+        None => send_as_client(attempt, &classifier, &request).await?.0,
     };
 
     // Slack and Zoho refuse with status 200.
@@ -164,13 +160,8 @@ fn authenticate(
     // Errors must not repeat the header's credentials, which follow a scheme such as `Basic`.
     if let Some(header) = &mut request.client.authorization {
         header.set_sensitive(true);
-        request.redactor.add(
-            header
-                .as_bytes()
-                .rsplit(|b| *b == b' ')
-                .next()
-                .unwrap_or_default(),
-        );
+        let credentials = header.as_bytes().rsplit(|b| *b == b' ').next();
+        request.redactor.add(credentials.unwrap_or_default());
     }
     Ok(())
 }

@@ -8,6 +8,8 @@ use evermint_core::mint::{Failure, FailureClass, Minted};
 use evermint_core::secret::Secret;
 use evermint_core::time::{CalendarMs, millis};
 
+use crate::failure;
+
 /// A token with less time is not worth a mint.
 const LIFETIME_MIN: Duration = Duration::from_secs(2);
 
@@ -30,15 +32,12 @@ pub(crate) fn mint(access: LoginAccessToken, now: SystemTime) -> Result<Minted, 
         .expires_at
         .map(|end| end.since(CalendarMs(unix_ms(now))));
     if left.is_some_and(|left| left < LIFETIME_MIN) {
-        return Err(Failure {
-            class: FailureClass::GrantRefused,
-            cause: "the access token of the login has expired, and the issuer \
-                        gave no refresh token"
-                .to_owned(),
-            remedy: format!("log in again; {ASK_FOR_REFRESH_TOKEN}"),
-            kind: Default::default(),
-            retry_after_ms: None,
-        });
+        return Err(failure::new(
+            FailureClass::GrantRefused,
+            "the access token of the login has expired, and the issuer \
+                        gave no refresh token",
+            format!("log in again; {ASK_FOR_REFRESH_TOKEN}"),
+        ));
     }
     Ok(Minted::new(access.token, left))
 }

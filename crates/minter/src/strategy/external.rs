@@ -6,6 +6,7 @@ use evermint_core::mint::{Failure, FailureClass, Minted};
 use evermint_core::strategy::Strategy;
 
 use crate::context::{Attempt, Setup};
+use crate::failure;
 use crate::material::{FieldError, StrategySchema};
 use crate::strategy::interface::CredentialRefresher;
 
@@ -48,12 +49,10 @@ impl CredentialRefresher for External {
 
     /// The state machine grants no tickets for this strategy, but a dry run calls it.
     async fn refresh(&self, _: &Attempt<'_>) -> Result<Minted, Failure> {
-        Err(Failure {
-            class: FailureClass::ConfigRefused,
-            cause: "values of this strategy are pushed, not minted".to_owned(),
-            remedy: REMEDY.to_owned(),
-            kind: Default::default(),
-            retry_after_ms: None,
-        })
+        Err(failure::new(
+            FailureClass::ConfigRefused,
+            "values of this strategy are pushed, not minted",
+            REMEDY,
+        ))
     }
 }

@@ -12,7 +12,6 @@ use http::header::ACCEPT;
 use http::{HeaderName, HeaderValue, Method, StatusCode};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
-use zeroize::Zeroizing;
 
 use crate::context::{Attempt, Setup};
 use crate::failure::redact::Redactor;
@@ -181,7 +180,7 @@ const API_VERSION: (HeaderName, HeaderValue) = (
 );
 
 /// The JWT that authenticates the app, using GitHub's clock if its difference is known.
-fn sign_app_jwt(setup: &Setup<'_>, url: &str) -> Result<Zeroizing<String>, Failure> {
+fn sign_app_jwt(setup: &Setup<'_>, url: &str) -> Result<Secret, Failure> {
     let key = setup.material.require(PRIVATE_KEY)?;
     let signer = AssertionSigner::rsa(key).map_err(|problem| bad_material(PRIVATE_KEY, problem))?;
 
@@ -233,12 +232,7 @@ struct GrantedAccess {
 }
 
 /// Reads the token, and the fields of [`GrantedAccess`] as JSON.
-fn read_with_access(answer: &IssuerResponse) -> Result<(Minted, Value), UnusableResponse> {
-    let minted = read(answer)?;
-    Ok((minted, json!(response::json::<GrantedAccess>(answer)?)))
-}
-
-fn read(answer: &IssuerResponse) -> Result<Minted, UnusableResponse> {
+fn read(answer: &IssuerResponse) -> Result<(Minted, Value), UnusableResponse> {
     let wire: InstallationToken = response::json(answer)?;
     let token = response::token(Some(Secret::from(wire.token)), "no token")?;
 
@@ -247,10 +241,11 @@ fn read(answer: &IssuerResponse) -> Result<Minted, UnusableResponse> {
     let scopes: Vec<String> = granted.collect();
 
     let end = wire.expires_at.as_str().unwrap_or("");
-    Ok(Minted {
+    let minted = Minted {
         scopes: (!scopes.is_empty()).then_some(scopes),
         ..Minted::new(token, lifetime::until_rfc3339(end, answer.now()))
-    })
+    };
+    Ok((minted, json!(response::json::<GrantedAccess>(answer)?)))
 }
 
 #[async_trait]
@@ -300,9 +295,9 @@ impl CredentialRefresher for GitHubAppInstallation {
         let url = url(attempt);
         let jwt = sign_app_jwt(attempt, &url)?;
         let request = IssuerRequest::json(url, &request_body(attempt)?);
-        let (request, redactor) = authorized(attempt, request, jwt.as_bytes(), APP_ID)?;
+        let (request, redactor) = authorized(attempt, request, jwt.expose(), APP_ID)?;
 
-        let called = attempt.call(request, &redactor, Proof::Timestamped, read_with_access);
+        let called = attempt.call(request, &redactor, Proof::Timestamped, read);
         let (mut minted, access) = called.await?;
         if attempt.config.narrowing.is_some() {
             minted.excess = narrow::github_excess(&attempt.material, &access);

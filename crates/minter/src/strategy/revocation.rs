@@ -6,6 +6,7 @@ use evermint_core::profile::revocation::TokenKind;
 
 use super::interface::CredentialRefresher;
 use crate::context::Attempt;
+use crate::failure;
 use crate::oauth::revocation::{ACCESS_TOKEN, RevocationOutcome};
 
 /// Token type hint of a refresh token
@@ -71,11 +72,5 @@ pub(crate) async fn revoke(
     } else {
         "the issuer does not revoke tokens of this type (unsupported_token_type)"
     };
-    Err(Failure {
-        class: FailureClass::ConfigRefused,
-        cause: cause.to_owned(),
-        remedy: String::new(),
-        kind: Default::default(),
-        retry_after_ms: None,
-    })
+    Err(failure::new(FailureClass::ConfigRefused, cause, ""))
 }

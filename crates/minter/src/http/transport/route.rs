@@ -67,14 +67,12 @@ impl Transport {
 
         let cause = match addresses {
             Ok(addresses) => {
-                return Ok((
-                    Route {
-                        client,
-                        addresses,
-                        name,
-                    },
-                    permit,
-                ));
+                let route = Route {
+                    client,
+                    addresses,
+                    name,
+                };
+                return Ok((route, permit));
             }
             Err(NoAddress::Refused(refused)) => refused.to_string(),
             Err(NoAddress::Lookup(error)) => format!("cannot reach {name}: {error}"),

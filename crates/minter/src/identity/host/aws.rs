@@ -55,7 +55,7 @@ async fn session_from_web_identity(
         .ok_or_else(|| failed("AWS_WEB_IDENTITY_TOKEN_FILE is set without AWS_ROLE_ARN"))?;
     let url = match (variables.get("AWS_ENDPOINT_URL_STS"), &region) {
         (Some(url), _) => url.to_owned(),
-        (None, Some(region)) => format!("https://sts.{region}.{}/", aws::domain(region)),
+        (None, Some(region)) => aws::regional_url(region),
         (None, None) => "https://sts.amazonaws.com/".to_owned(),
     };
     let token = read_file(file).await?;
@@ -70,16 +70,10 @@ async fn session_from_web_identity(
     );
     form.add("WebIdentityToken", token.expose());
 
-    let minted = attempt
-        .call(
-            IssuerRequest::form(url, form),
-            &Redactor::new([&token]),
-            Proof::FromFile,
-            aws::read,
-        )
-        .await?;
+    let (request, redactor) = (IssuerRequest::form(url, form), Redactor::new([&token]));
+    let minted = attempt.call(request, &redactor, Proof::FromFile, aws::read);
     Ok(HostToken {
-        minted,
+        minted: minted.await?,
         principal: role.to_owned(),
         region,
     })

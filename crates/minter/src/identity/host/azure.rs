@@ -6,7 +6,6 @@
 use evermint_core::mint::{Failure, Minted};
 
 use super::service::{LINK_LOCAL, MetadataRequest, access_token, failed, read_file};
-use super::token::HostToken;
 use super::variables::HostVariables;
 use crate::context::Attempt;
 use crate::failure::redact::Redactor;
@@ -31,7 +30,7 @@ pub(super) async fn token(
     variables: &HostVariables,
     resource: &str,
     client_id: Option<&str>,
-) -> Result<HostToken, Failure> {
+) -> Result<Minted, Failure> {
     let client_id = client_id.or(variables.get("AZURE_CLIENT_ID"));
 
     // Azure ML and Cloud Shell set only `MSI_ENDPOINT`.
@@ -42,9 +41,7 @@ pub(super) async fn token(
         // Without a client id, a compute instance of Azure ML returns the token of the person who
         // owns it.
         let default_id = secret.and(variables.get("DEFAULT_IDENTITY_CLIENT_ID"));
-        let minted =
-            token_from_msi_endpoint(url, secret, resource, client_id.or(default_id)).await?;
-        return Ok(HostToken::from_jwt(minted, "oid"));
+        return token_from_msi_endpoint(url, secret, resource, client_id.or(default_id)).await;
     }
 
     // Service Fabric also sets `IDENTITY_HEADER`, but has another protocol. Only it sets a
@@ -71,10 +68,7 @@ pub(super) async fn token(
         }
         // AKS workload identity.
         (None, _, Some(file)) => {
-            return Ok(HostToken::from_jwt(
-                exchange_pod_token(attempt, variables, file, resource, client_id).await?,
-                "oid",
-            ));
+            return exchange_pod_token(attempt, variables, file, resource, client_id).await;
         }
         // A virtual machine, with IMDS.
         (None, _, None) => (instance_url(variables), "2018-02-01", None),
@@ -90,10 +84,7 @@ pub(super) async fn token(
         retried_statuses: &[404, 410],
         ..MetadataRequest::default()
     };
-    Ok(HostToken::from_jwt(
-        access_token(&call.send(&url).await?)?,
-        "oid",
-    ))
+    access_token(&call.send(&url).await?)
 }
 
 /// Gets a token from `MSI_ENDPOINT`. With a `secret`, that belongs to Azure ML. Without one, it
@@ -163,11 +154,8 @@ async fn exchange_pod_token(
     form.add("client_id", client_id);
     form.add("scope", format!("{resource}/.default"));
     form.add("client_assertion_type", ASSERTION_TYPE);
-    let mut request = ExchangeRequest::new(
-        format!("{scheme}{authority}/{tenant}/oauth2/v2.0/token"),
-        form,
-        Redactor::default(),
-    );
+    let url = format!("{scheme}{authority}/{tenant}/oauth2/v2.0/token");
+    let mut request = ExchangeRequest::new(url, form, Redactor::default());
     request.add_secret("client_assertion", read_file(file).await?.expose());
     Ok(exchange(attempt, request).await?.minted)
 }

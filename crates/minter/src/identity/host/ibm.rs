@@ -83,10 +83,8 @@ async fn token_from_metadata_service(base: &str, profile: Profile<'_>) -> Result
         body: r#"{"expires_in":300}"#,
         ..MetadataRequest::default()
     };
-    let instance_token = access_token(
-        &put.send(&format!("{base}/instance_identity/v1/token"))
-            .await?,
-    )?;
+    let url = |name: &str| format!("{base}/instance_identity/v1/{name}");
+    let instance_token = access_token(&put.send(&url("token")).await?)?;
 
     let bearer = format!("Bearer {}", text(&instance_token.token));
     let body = profile
@@ -98,9 +96,5 @@ async fn token_from_metadata_service(base: &str, profile: Profile<'_>) -> Result
         body: &body,
         ..put
     };
-    access_token(
-        &post
-            .send(&format!("{base}/instance_identity/v1/iam_token"))
-            .await?,
-    )
+    access_token(&post.send(&url("iam_token")).await?)
 }

@@ -23,9 +23,9 @@ use self::request::HostRequest;
 use self::service::failed;
 use self::shared::SharedAnswer;
 use self::token::HostToken;
-use super::unsent::unsent;
 use crate::context::Attempt;
 use crate::failure::redact::bounded;
+use crate::failure::unsent;
 use crate::http::deadline::within_deadline;
 
 /// Longest time for all requests that one token needs.
@@ -52,20 +52,9 @@ impl Attempt<'_> {
         Ok(self.ask_host(request).await?.minted)
     }
 
-    /// The session of the host's role, and the host's region if it is known.
-    pub(crate) async fn host_session(&self) -> Result<(Minted, Option<String>), Failure> {
-        let answer = self.ask_host(&HostRequest::Aws).await?;
-        Ok((answer.minted, answer.region))
-    }
-
-    /// The account, role or profile that the host has.
-    pub(crate) async fn host_principal(&self, request: &HostRequest) -> Result<String, Failure> {
-        Ok(self.ask_host(request).await?.principal)
-    }
-
     /// Checks that the workspace may use the host's identity, and gets its token before the
     /// deadline.
-    async fn ask_host(&self, request: &HostRequest) -> Result<HostToken, Failure> {
+    pub(crate) async fn ask_host(&self, request: &HostRequest) -> Result<HostToken, Failure> {
         self.context.host.allows(self.config)?;
         if self.context.transport.explanation.is_some() {
             let cause =
@@ -131,7 +120,11 @@ impl Attempt<'_> {
                 HostRequest::Azure {
                     resource,
                     client_id,
-                } => azure::token(self, variables, resource, client_id.as_deref()).await,
+                } => {
+                    let minted =
+                        azure::token(self, variables, resource, client_id.as_deref()).await?;
+                    Ok(HostToken::from_jwt(minted, "oid"))
+                }
                 HostRequest::Ibm { profile, token_url } => {
                     ibm::token(self, variables, profile.as_ref(), token_url).await
                 }

@@ -12,8 +12,8 @@ use serde_json::Value;
 use url::Url;
 
 use crate::failure::redact::Redactor;
+use crate::failure::unsent;
 use crate::http::transport::ANSWER_MAX;
-use crate::identity::unsent::unsent;
 use crate::oauth::{client, lifetime, response};
 
 /// The metadata service of machines at AWS, Azure and IBM Cloud.
@@ -63,22 +63,18 @@ impl MetadataRequest<'_> {
 
     async fn send_once(&self, url: &Url) -> Result<Secret, Failure> {
         let service = url.origin().ascii_serialization();
-        let broken = |error: reqwest::Error| {
+        let unreachable = |why| {
             failed(format!(
-                "cannot reach the metadata service {service}: {}",
-                root_cause(&error.without_url())
+                "cannot reach the metadata service {service}: {why}"
             ))
         };
+        let broken = |error: reqwest::Error| unreachable(root_cause(&error.without_url()));
 
         // Look the name up first, with a longer time limit: the client's own lookup has to fit into
         // `CONNECT_TIMEOUT`. The addresses are not needed here. `dns` keeps the result of a slow
         // lookup, so the client then gets it immediately.
         let lookup = dns::lookup(url.host_str().unwrap_or_default(), 0, dns::TIMEOUT).await;
-        lookup.map_err(|error| {
-            failed(format!(
-                "cannot reach the metadata service {service}: {error}"
-            ))
-        })?;
+        lookup.map_err(|error| unreachable(error.to_string()))?;
 
         let mut builder = evermint_net::http::client()
             .redirect(Policy::none())
@@ -138,7 +134,7 @@ impl MetadataRequest<'_> {
 
 /// A failure that is retried. Nothing has been sent to an issuer.
 pub(super) fn failed(cause: impl Into<String>) -> Failure {
-    unsent(cause.into(), "")
+    unsent(cause, "")
 }
 
 pub(super) fn text(body: &Secret) -> &str {

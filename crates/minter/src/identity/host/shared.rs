@@ -11,8 +11,8 @@ use super::request::HostRequest;
 use super::token::HostToken;
 use super::variables::HostVariables;
 use crate::config::Config;
+use crate::failure::unsent;
 use crate::host::allowed_workspaces::AllowedWorkspace;
-use crate::identity::unsent::unsent;
 
 /// The cached result of a request. Mints that need the same token share it until it expires.
 #[derive(Debug)]

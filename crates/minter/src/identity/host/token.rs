@@ -5,12 +5,12 @@ use serde_json::Value;
 
 /// A token of the host.
 #[derive(Clone, Debug)]
-pub(super) struct HostToken {
-    pub(super) minted: Minted,
+pub(crate) struct HostToken {
+    pub(crate) minted: Minted,
     /// Whose token it is; empty if the host does not say.
-    pub(super) principal: String,
+    pub(crate) principal: String,
     /// The host's region at AWS.
-    pub(super) region: Option<String>,
+    pub(crate) region: Option<String>,
 }
 
 impl HostToken {

@@ -9,7 +9,6 @@ use async_trait::async_trait;
 use aws_credential_types::Credentials;
 use aws_sigv4::http_request::{SignableBody, SignableRequest, SigningSettings, sign};
 use aws_sigv4::sign::v4;
-use aws_smithy_runtime_api::client::identity::Identity as Signer;
 use evermint_core::identity::Identity;
 use evermint_core::mint::{Failure, FailureClass, Minted};
 use evermint_core::strategy::Strategy;
@@ -25,6 +24,7 @@ use crate::material::{
 };
 use crate::oauth::exchange::Proof;
 use crate::strategy::aws;
+use crate::strategy::aws::{SECRET_KEY, SESSION_TOKEN};
 use crate::strategy::interface::{CredentialRefresher, Outputs};
 
 /// Assumes an AWS role with a key pair or with the host's role. With the host's identity and no
@@ -33,8 +33,6 @@ use crate::strategy::interface::{CredentialRefresher, Outputs};
 pub struct AwsStsAssumeRole;
 
 pub(crate) const KEY_ID: &str = "access_key_id";
-pub(crate) const SECRET_KEY: &str = "secret_access_key";
-pub(crate) const SESSION_TOKEN: &str = "session_token";
 const EXTERNAL_ID: &str = "external_id";
 
 const SCHEMA: StrategySchema = StrategySchema {
@@ -143,12 +141,12 @@ impl AccessKey {
         }
 
         // The token of an AWS session is its access key id. The other parts are additional outputs.
-        let (session, host_region) = attempt.host_session().await?;
-        let mut secrets = session.extra_outputs;
-        secrets.insert(KEY_ID.to_owned(), session.token);
+        let session = attempt.ask_host(&HostRequest::Aws).await?;
+        let mut secrets = session.minted.extra_outputs;
+        secrets.insert(KEY_ID.to_owned(), session.minted.token);
 
         let public = BTreeMap::new();
-        Self::from_keys(attempt, &Material::new(&public, &secrets), host_region)
+        Self::from_keys(attempt, &Material::new(&public, &secrets), session.region)
     }
 
     /// Reads the access key from `keys`. A configured region takes precedence over that of the
@@ -176,14 +174,10 @@ impl AccessKey {
 
     fn redactor(&self) -> Redactor {
         let mut redactor = Redactor::default();
-        for secret in self
-            .values
-            .session_token()
-            .into_iter()
-            .chain([self.values.secret_access_key()])
-        {
-            redactor.add(secret.as_bytes());
+        if let Some(token) = self.values.session_token() {
+            redactor.add(token.as_bytes());
         }
+        redactor.add(self.values.secret_access_key().as_bytes());
         redactor
     }
 
@@ -198,47 +192,39 @@ impl AccessKey {
         body: &[u8],
     ) -> Result<HeaderMap, Failure> {
         let now = setup.context.skews.now(url);
-        sign_parts(
-            &self.values.clone().into(),
-            &self.region,
-            now,
-            url,
-            headers,
-            body,
-        )
-        .map_err(|_| bad_material(SECRET_KEY, "cannot sign the request"))
+        self.sign(now, url, headers, body)
+            .map_err(|_| bad_material(SECRET_KEY, "cannot sign the request"))
     }
-}
 
-/// The headers that contain the signature.
-fn sign_parts(
-    identity: &Signer,
-    region: &str,
-    now: SystemTime,
-    url: &str,
-    headers: &[(&str, &str)],
-    body: &[u8],
-) -> Result<HeaderMap, Box<dyn std::error::Error + Send + Sync>> {
-    let params = v4::SigningParams::builder()
-        .identity(identity)
-        .region(region)
-        .name("sts")
-        .time(now)
-        .settings(SigningSettings::default())
-        .build()?
-        .into();
+    fn sign(
+        &self,
+        now: SystemTime,
+        url: &str,
+        headers: &[(&str, &str)],
+        body: &[u8],
+    ) -> Result<HeaderMap, Box<dyn std::error::Error + Send + Sync>> {
+        let identity = self.values.clone().into();
+        let params = v4::SigningParams::builder()
+            .identity(&identity)
+            .region(&self.region)
+            .name("sts")
+            .time(now)
+            .settings(SigningSettings::default())
+            .build()?
+            .into();
 
-    let headers = headers.iter().copied();
-    let request = SignableRequest::new("POST", url, headers, SignableBody::Bytes(body))?;
-    let (instructions, _) = sign(request, &params)?.into_parts();
+        let headers = headers.iter().copied();
+        let request = SignableRequest::new("POST", url, headers, SignableBody::Bytes(body))?;
+        let (instructions, _) = sign(request, &params)?.into_parts();
 
-    let (headers, _) = instructions.into_parts();
-    headers
-        .iter()
-        .map(|header| {
-            let mut value = HeaderValue::from_str(header.value())?;
-            value.set_sensitive(true);
-            Ok((HeaderName::from_bytes(header.name().as_bytes())?, value))
-        })
-        .collect()
+        let (headers, _) = instructions.into_parts();
+        headers
+            .iter()
+            .map(|header| {
+                let mut value = HeaderValue::from_str(header.value())?;
+                value.set_sensitive(true);
+                Ok((HeaderName::from_bytes(header.name().as_bytes())?, value))
+            })
+            .collect()
+    }
 }

@@ -19,20 +19,20 @@ use crate::material::{
     list,
 };
 use crate::oauth::lifetime;
-use crate::oauth::response::UnusableResponse;
+use crate::oauth::response::{self, UnusableResponse};
 use crate::strategy::interface::Outputs;
 
 pub(crate) const ROLE_ARN: &str = "role_arn";
 pub(crate) const REGION: &str = "region";
 const SESSION_NAME: &str = "role_session_name";
 const DURATION: &str = "duration_seconds";
-const POLICY: &str = "policy";
-const POLICY_ARNS: &str = "policy_arns";
+pub(crate) const POLICY: &str = "policy";
+pub(crate) const POLICY_ARNS: &str = "policy_arns";
 
 pub(crate) const VERSION: &str = "2011-06-15";
 
 /// Maximum number of managed policies for a session.
-const POLICY_ARNS_MAX: usize = 10;
+pub(crate) const POLICY_ARNS_MAX: usize = 10;
 
 /// The outputs in addition to the access key id, which is the credential itself.
 pub(crate) const OUTPUTS: Outputs = Outputs::Fixed(&[SECRET_KEY, SESSION_TOKEN]);
@@ -109,11 +109,13 @@ pub(crate) fn check_region(region: &str) -> Result<(), MaterialError> {
 /// The STS endpoint: the configured one, or that of the region.
 pub(crate) fn url(setup: &Setup<'_>) -> String {
     match setup.material.get(REGION) {
-        Some(region) if setup.config.token_url.is_empty() => {
-            format!("https://sts.{region}.{}/", domain(region))
-        }
+        Some(region) if setup.config.token_url.is_empty() => regional_url(region),
         _ => setup.config.token_url.clone(),
     }
+}
+
+pub(crate) fn regional_url(region: &str) -> String {
+    format!("https://sts.{region}.{}/", domain(region))
 }
 
 /// The domain of a region's endpoints. The partitions are those of botocore's `partitions.json`.
@@ -163,10 +165,8 @@ pub(crate) fn form(setup: &Setup<'_>, action: &str) -> EncodedForm {
 
     form.add_some("DurationSeconds", material.get(DURATION));
     form.add_some("Policy", material.get(POLICY));
-    for (n, arn) in list(material.get(POLICY_ARNS).unwrap_or(""))
-        .iter()
-        .enumerate()
-    {
+    let arns = list(material.get(POLICY_ARNS).unwrap_or(""));
+    for (n, arn) in arns.iter().enumerate() {
         form.add(&format!("PolicyArns.member.{}.arn", n + 1), arn);
     }
     form
@@ -205,17 +205,7 @@ fn secret<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Secret, D::Error
 
 /// Reads the three parts of the session's credentials.
 pub(crate) fn read(answer: &IssuerResponse) -> Result<Minted, UnusableResponse> {
-    if !answer.status.is_success() {
-        return Err(UnusableResponse::Refusal);
-    }
-    let body = answer
-        .body
-        .as_ref()
-        .ok_or(UnusableResponse::Problem("a body that is too long"))?;
-    if body.trim_ascii().is_empty() {
-        return Err(UnusableResponse::Problem("an empty body"));
-    }
-
+    let body = response::body(answer)?;
     let unreadable = UnusableResponse::Problem("a body that is not a token response");
     let text = std::str::from_utf8(body).map_err(|_| unreadable)?;
     let wire: StsResponse = quick_xml::de::from_str(text).map_err(|_| unreadable)?;

@@ -2,11 +2,12 @@
 
 use std::io::ErrorKind;
 
-use evermint_core::mint::{Failure, FailureClass, FailureKind};
+use evermint_core::mint::{Failure, FailureClass};
 use evermint_core::suggest;
 use evermint_core::suggestion::quoted;
 
 use super::output::UnusableOutput;
+use crate::failure;
 use crate::failure::redact::Redactor;
 use crate::host::cloud_tool::CloudTool;
 use crate::host::command::{CommandLine, CommandOutput, NotRun};
@@ -259,13 +260,11 @@ impl CommandFailure<'_> {
 
     fn failure(&self, class: FailureClass, problem: &str, remedy: &str) -> Failure {
         let one_line = |text: &str| Redactor::default().clean(text);
-        Failure {
+        failure::new(
             class,
-            cause: one_line(&format!("command {} {problem}", self.name)),
-            remedy: one_line(remedy),
-            kind: FailureKind::Other,
-            retry_after_ms: None,
-        }
+            one_line(&format!("command {} {problem}", self.name)),
+            one_line(remedy),
+        )
     }
 }
 

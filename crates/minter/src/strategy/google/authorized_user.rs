@@ -2,8 +2,6 @@
 //! `gcloud auth application-default login` creates. Google does not rotate this token; if it sends
 //! a new one anyway, that one is stored.
 
-use std::borrow::Cow;
-
 use async_trait::async_trait;
 use evermint_core::mint::{Failure, FailureClass, Minted};
 use evermint_core::profile::google_file::{GoogleFileType, WORKFORCE_USER};
@@ -86,18 +84,18 @@ impl UserFile {
 }
 
 /// The client and the grant.
-struct User<'a> {
-    client_id: Cow<'a, str>,
+struct User {
+    client_id: String,
     client_secret: Secret,
     refresh_token: Secret,
 }
 
-impl<'a> User<'a> {
-    fn from_material(material: &Material<'a>) -> Result<Self, Failure> {
+impl User {
+    fn from_material(material: &Material<'_>) -> Result<Self, Failure> {
         if let Some(text) = material.get(FILE) {
             let file = UserFile::parse(text).map_err(|p| bad_material(FILE, p))?;
             return Ok(Self {
-                client_id: file.client_id.into(),
+                client_id: file.client_id,
                 client_secret: Secret::new(file.client_secret.as_bytes()),
                 // A refresh token from a response is newer than the one in the file.
                 refresh_token: match material.secret(REFRESH_TOKEN) {

@@ -30,18 +30,20 @@ use super::Impersonation;
 use super::endpoint::Endpoint;
 use crate::context::{Attempt, Setup};
 use crate::failure::redact::Redactor;
+use crate::host::token_file::unreadable_file;
 use crate::http::form::{EncodedForm, basic};
 use crate::http::transport::{IssuerRequest, IssuerResponse};
 use crate::identity;
 use crate::identity::host::request::HostRequest;
 use crate::material::{
     FieldError, Material, MaterialError, MaterialField, MaterialFormat, StrategySchema,
-    bad_material, ensure_kind, line,
+    bad_material, ensure, ensure_kind, line,
 };
 use crate::oauth::exchange::{ExchangeRequest, Proof, TOKEN_EXCHANGE, exchange};
 use crate::oauth::response::UnusableResponse;
 use crate::oauth::{client, response};
-use crate::strategy::aws::assume_role::{AccessKey, KEY_ID, SECRET_KEY, SESSION_TOKEN};
+use crate::strategy::aws::assume_role::{AccessKey, KEY_ID};
+use crate::strategy::aws::{SECRET_KEY, SESSION_TOKEN};
 use crate::strategy::interface::CredentialRefresher;
 use crate::strategy::oauth2::token_exchange;
 use crate::strategy::{aws, google};
@@ -202,17 +204,18 @@ impl ExternalAccount {
         google::check_kind(&account.kind, GoogleFileType::EXTERNAL_ACCOUNT)?;
         line(&account.audience).map_err(|problem| problem.in_file_field(AUDIENCE))?;
 
+        let forbidden =
+            |field, description| MaterialError::ForbiddenTokenSource { field, description };
         let source = &account.credential_source;
-        let refused = [
-            (source.executable.is_some(), "executable", "a program"),
-            (source.certificate.is_some(), "certificate", "a certificate"),
-        ];
-        match refused.iter().find(|(is_present, _, _)| *is_present) {
-            Some(&(_, field, description)) => {
-                Err(MaterialError::ForbiddenTokenSource { field, description })
-            }
-            None => Ok(account),
-        }
+        ensure(
+            source.executable.is_none(),
+            forbidden("executable", "a program"),
+        )?;
+        ensure(
+            source.certificate.is_none(),
+            forbidden("certificate", "a certificate"),
+        )?;
+        Ok(account)
     }
 
     fn from_material(material: &Material<'_>) -> Result<Self, Failure> {
@@ -442,10 +445,9 @@ impl ExternalAccount {
             return Ok((token.clone(), Proof::Static));
         }
         if attempt.uses(Identity::Cluster) {
-            return Ok((
-                attempt.cluster_assertion(&self.token_endpoint(attempt).url, &self.audience)?,
-                Proof::Timestamped,
-            ));
+            let url = self.token_endpoint(attempt).url;
+            let assertion = attempt.cluster_assertion(&url, &self.audience)?;
+            return Ok((assertion, Proof::Timestamped));
         }
         if let Some(request @ HostRequest::Azure { .. }) = self.host_request(attempt) {
             return Ok((attempt.host_token(&request).await?.token, Proof::Static));
@@ -453,10 +455,8 @@ impl ExternalAccount {
 
         let source = &self.credential_source;
         if source.environment_id.is_some() {
-            return Ok((
-                self.aws_identity(attempt, &AccessKey::for_attempt(attempt).await?)?,
-                Proof::Timestamped,
-            ));
+            let key = AccessKey::for_attempt(attempt).await?;
+            return Ok((self.aws_identity(attempt, &key)?, Proof::Timestamped));
         }
         let content = match (&source.file, &source.url) {
             (Some(path), _) => attempt.read_token_file(TOKEN_FILE, path).await?,
@@ -464,22 +464,17 @@ impl ExternalAccount {
             (None, None) => return Err(bad_material(TOKEN_FILE, "is missing")),
         };
 
-        let token =
-            match &source.format {
-                TokenFormat::Text => content,
-                TokenFormat::Json {
-                    subject_token_field_name: name,
-                } => {
-                    let object: Option<Value> = serde_json::from_slice(content.expose()).ok();
-                    let token = object.as_ref().and_then(|o| o.get(name)?.as_str());
-                    let problem =
-                        "is not JSON with the token in the field named by subject_token_field_name";
-                    Secret::from(token.ok_or_else(|| {
-                        crate::host::token_file::unreadable_file(TOKEN_FILE, problem)
-                    })?)
-                }
-            };
-        Ok((token, Proof::FromFile))
+        let TokenFormat::Json {
+            subject_token_field_name: name,
+        } = &source.format
+        else {
+            return Ok((content, Proof::FromFile));
+        };
+        let object: Value = serde_json::from_slice(content.expose()).unwrap_or_default();
+        let problem = "is not JSON with the token in the field named by subject_token_field_name";
+        let token = object[name].as_str();
+        let token = token.ok_or_else(|| unreadable_file(TOKEN_FILE, problem))?;
+        Ok((Secret::from(token), Proof::FromFile))
     }
 
     /// Exchanges the foreign token at Google's STS.

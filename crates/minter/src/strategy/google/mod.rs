@@ -6,8 +6,6 @@ mod endpoint;
 pub(crate) mod external_account;
 pub(crate) mod service_account_jwt;
 
-use std::time::{Duration, SystemTime};
-
 use evermint_core::mint::{Failure, Minted};
 use evermint_core::profile::google_file::{self, GoogleFileType};
 use evermint_core::secret::Secret;
@@ -192,18 +190,15 @@ fn read_impersonated_token(answer: &IssuerResponse) -> Result<Minted, UnusableRe
     let wire: Wire = response::json(answer)?;
     let token = Secret::new(wire.access_token.as_bytes());
     let token = response::token(Some(token), "no accessToken")?;
-    let lifetime = time_until(&wire.expire_time, answer.now());
+    let end = wire.expire_time.as_str().unwrap_or_default();
+    let lifetime = lifetime::until_rfc3339(end, answer.now());
     Ok(Minted::new(token, lifetime))
-}
-
-/// The time from `now` until `end` in RFC 3339 format.
-fn time_until(end: &Value, now: SystemTime) -> Option<Duration> {
-    let end: jiff::Timestamp = end.as_str()?.parse().ok()?;
-    lifetime::until(&json!(end.as_second()), now)
 }
 
 #[cfg(test)]
 mod tests {
+    use std::time::{Duration, SystemTime};
+
     use super::*;
 
     #[test]
@@ -218,7 +213,7 @@ mod tests {
             (Value::Null, None),
         ] {
             assert_eq!(
-                time_until(&end, now),
+                lifetime::until_rfc3339(end.as_str().unwrap_or_default(), now),
                 lifetime.map(Duration::from_secs),
                 "{end}"
             );

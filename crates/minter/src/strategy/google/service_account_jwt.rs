@@ -2,7 +2,6 @@
 //! ([RFC 7523 §2.1](https://www.rfc-editor.org/rfc/rfc7523#section-2.1),
 //! [Google's documentation](https://developers.google.com/identity/protocols/oauth2/service-account)).
 
-use std::borrow::Cow;
 use std::time::{Duration, SystemTime};
 
 use async_trait::async_trait;
@@ -102,8 +101,8 @@ impl KeyFile {
 }
 
 /// The service account and its signing key.
-struct SigningAccount<'a> {
-    email: Cow<'a, str>,
+struct SigningAccount {
+    email: String,
     signer: AssertionSigner,
     /// Must not appear in an error.
     secret: Secret,
@@ -112,8 +111,8 @@ struct SigningAccount<'a> {
     is_foreign: bool,
 }
 
-impl<'a> SigningAccount<'a> {
-    fn from_material(material: &Material<'a>) -> Result<Self, Failure> {
+impl SigningAccount {
+    fn from_material(material: &Material<'_>) -> Result<Self, Failure> {
         if let Some(text) = material.get(KEY_FILE) {
             let bad = |problem: MaterialError| bad_material(KEY_FILE, problem);
             let file = KeyFile::parse(text).map_err(bad)?;
@@ -122,7 +121,7 @@ impl<'a> SigningAccount<'a> {
                 signer: signer.key_id(file.private_key_id.as_deref()),
                 secret: Secret::new(file.private_key.as_bytes()),
                 is_foreign: google::is_foreign(file.universe_domain.as_deref()),
-                email: file.client_email.into(),
+                email: file.client_email,
             });
         }
 
@@ -168,7 +167,7 @@ fn all_endpoints(setup: &Setup<'_>) -> impl Iterator<Item = Endpoint> {
 
 /// An assertion that is itself the token
 /// ([Google's documentation](https://developers.google.com/identity/protocols/oauth2/service-account#jwt-auth)).
-fn self_signed(setup: &Setup<'_>, account: &SigningAccount<'_>) -> Result<Minted, Failure> {
+fn self_signed(setup: &Setup<'_>, account: &SigningAccount) -> Result<Minted, Failure> {
     if setup.material.has("subject") || setup.material.has(TARGET_AUDIENCE) {
         let problem = "belongs to another universe than googleapis.com, which supports neither subject nor target_audience";
         return Err(bad_material(KEY_FILE, problem));
@@ -181,10 +180,7 @@ fn self_signed(setup: &Setup<'_>, account: &SigningAccount<'_>) -> Result<Minted
     };
 
     let token = account.signer.sign(&claims, PRIVATE_KEY)?;
-    Ok(Minted::new(
-        Secret::new(token.as_bytes()),
-        Some(ASSERTION_LIFETIME - BACKDATE),
-    ))
+    Ok(Minted::new(token, Some(ASSERTION_LIFETIME - BACKDATE)))
 }
 
 #[async_trait]
@@ -258,7 +254,7 @@ impl CredentialRefresher for GoogleServiceAccountJwt {
         // make errors unreadable.
         let redactor = Redactor::new([&account.secret]);
         let mut request = ExchangeRequest::new(url, EncodedForm::new(JWT_BEARER), redactor);
-        request.add_secret("assertion", assertion.as_bytes());
+        request.add_secret("assertion", assertion.expose());
         request.proof = Proof::Timestamped;
         if target_audience.is_some() {
             request.field_paths = ID_TOKEN.into();

@@ -65,12 +65,7 @@ pub(super) fn check(setup: &Setup<'_>, others: &[&str]) -> Vec<FieldError> {
         return unused.map(problem).collect();
     };
 
-    let mut errors = Vec::new();
-    for &name in others {
-        if material.has(name) {
-            errors.push(FieldError::new(name, "has no effect with idp_token_url"));
-        }
-    }
+    let mut errors = setup.refuse_if_given(others, "has no effect with idp_token_url");
     for name in [CLIENT_ID, AUDIENCE] {
         if !material.has(name) {
             errors.push(FieldError::new(name, "is missing; idp_token_url needs it"));

@@ -7,9 +7,9 @@ use std::time::Duration;
 use async_trait::async_trait;
 use evermint_core::identity::Identity;
 use evermint_core::mint::{Failure, FailureClass, Minted};
+use evermint_core::secret::Secret;
 use evermint_core::strategy::Strategy;
 use serde_json::{Map, Value};
-use zeroize::Zeroizing;
 
 use super::identity_assertion;
 use crate::context::{Attempt, Setup};
@@ -115,7 +115,7 @@ fn claims(text: &str) -> Result<Map<String, Value>, MaterialError> {
     }
 }
 
-fn sign(setup: &Setup<'_>, url: &str) -> Result<Zeroizing<String>, Failure> {
+fn sign(setup: &Setup<'_>, url: &str) -> Result<Secret, Failure> {
     let material = &setup.material;
     let bad = |name: &'static str| move |problem: MaterialError| bad_material(name, problem);
     let signer = AssertionSigner::from_material(material, [KEY, KEY_ID, ALGORITHM])
@@ -190,28 +190,22 @@ impl CredentialRefresher for OAuth2JwtBearer {
         let mut request = client::request(attempt, JWT_BEARER).await?;
 
         let identity_provider = attempt.material.get(identity_assertion::TOKEN_URL);
-        match (identity_provider, attempt.material.get(FILE)) {
-            (Some(url), _) => {
-                let assertion = identity_assertion::fetch(attempt, url).await?;
-                request.add_secret("assertion", assertion.expose());
-            }
+        let assertion = match (identity_provider, attempt.material.get(FILE)) {
+            (Some(url), _) => identity_assertion::fetch(attempt, url).await?,
             (None, Some(path)) => {
-                let assertion = attempt.read_token_file(FILE, path).await?;
-                request.add_secret("assertion", assertion.expose());
                 request.proof = Proof::FromFile;
+                attempt.read_token_file(FILE, path).await?
             }
             (None, None) if attempt.uses(Identity::Cluster) => {
-                let assertion = attempt.cluster_assertion(&request.url, &request.url)?;
-                request.add_secret("assertion", assertion.expose());
                 request.proof = Proof::Timestamped;
+                attempt.cluster_assertion(&request.url, &request.url)?
             }
             (None, None) => {
-                let assertion = sign(attempt, &request.url)?;
-                request.add_secret("assertion", assertion.as_bytes());
                 request.proof = Proof::Timestamped;
+                sign(attempt, &request.url)?
             }
-        }
-
+        };
+        request.add_secret("assertion", assertion.expose());
         Ok(exchange(attempt, request).await?.minted)
     }
 }

@@ -69,16 +69,11 @@ impl CredentialRefresher for OAuth2RefreshToken {
     }
 
     fn grant_tokens(&self, setup: &Setup<'_>) -> Result<Vec<Secret>, Failure> {
-        Ok(
-            match setup
-                .material
-                .secret(REFRESH_TOKEN)
-                .map(LoginMaterial::parse)
-            {
-                Some(LoginMaterial::RefreshToken(token)) => vec![token],
-                Some(LoginMaterial::AccessToken(_) | LoginMaterial::Code(_)) | None => Vec::new(),
-            },
-        )
+        let stored = setup.material.secret(REFRESH_TOKEN);
+        Ok(match stored.map(LoginMaterial::parse) {
+            Some(LoginMaterial::RefreshToken(token)) => vec![token],
+            Some(LoginMaterial::AccessToken(_) | LoginMaterial::Code(_)) | None => Vec::new(),
+        })
     }
 
     async fn refresh(&self, attempt: &Attempt<'_>) -> Result<Minted, Failure> {
