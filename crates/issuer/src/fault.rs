@@ -9,11 +9,6 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-/// Default size of an oversized response: 8 MiB.
-const OVERSIZED_BYTES: usize = 8 << 20;
-/// Maximum size of an oversized response: 1 GiB.
-pub(crate) const OVERSIZED_BYTES_MAX: usize = 1 << 30;
-
 /// A fault for matching token requests.
 ///
 /// In JSON (`POST /admin/fault`):
@@ -64,8 +59,8 @@ impl Fault {
     }
 }
 
-/// Effect on a request. `DropBefore`, `Status` and `Redirect` do not process the request; all other
-/// modes do, so that its refresh token is spent.
+/// Effect on a request. `DropBefore` and `Status` do not process the request; all other modes do,
+/// so that its refresh token is spent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "mode", rename_all = "snake_case")]
 pub enum Mode {
@@ -78,11 +73,6 @@ pub enum Mode {
     DropBefore,
     /// Processes the request, then closes the connection without a response.
     DropAfter,
-    /// Waits, then processes the request, also if the client has disconnected.
-    DelayBefore {
-        /// Milliseconds.
-        ms: u64,
-    },
     /// Processes the request, then delays the response.
     DelayAfter {
         /// Milliseconds.
@@ -99,25 +89,6 @@ pub enum Mode {
         #[serde(default = "unavailable")]
         body: serde_json::Value,
     },
-    /// Returns 307 without processing the request. A client that follows sends its token twice.
-    Redirect {
-        /// Target; `None` is this issuer's `/token`.
-        #[serde(default)]
-        location: Option<String>,
-    },
-    /// Processes the request, then sends the body one byte at a time.
-    Drip {
-        /// Milliseconds between two bytes.
-        ms: u64,
-    },
-    /// Processes the request, then sends the response followed by spaces, without a length.
-    Oversized {
-        /// Total size in bytes (default 8 MiB, at most 1 GiB).
-        #[serde(default = "oversized_bytes")]
-        bytes: usize,
-    },
-    /// Processes the request, then returns 200 with a body that is not JSON.
-    InvalidJson,
     /// Processes the request, then sends half of the body and closes the connection.
     Torn,
 }
@@ -150,13 +121,8 @@ impl Mode {
             Self::HoldAfter => "hold_after",
             Self::DropBefore => "drop_before",
             Self::DropAfter => "drop_after",
-            Self::DelayBefore { .. } => "delay_before",
             Self::DelayAfter { .. } => "delay_after",
             Self::Status { .. } => "status",
-            Self::Redirect { .. } => "redirect",
-            Self::Drip { .. } => "drip",
-            Self::Oversized { .. } => "oversized",
-            Self::InvalidJson => "invalid_json",
             Self::Torn => "torn",
         }
     }
@@ -164,10 +130,6 @@ impl Mode {
 
 fn unavailable() -> serde_json::Value {
     serde_json::json!({ "error": "temporarily_unavailable" })
-}
-
-fn oversized_bytes() -> usize {
-    OVERSIZED_BYTES
 }
 
 /// How a held request continues.
@@ -197,10 +159,6 @@ impl Script {
     /// Removes the faults for one client. With `None`, removes those that name no client.
     pub(crate) fn clear_of(&mut self, client: Option<&str>) {
         self.0.retain(|fault| fault.client.as_deref() != client);
-    }
-
-    pub(crate) fn faults(&self) -> &[Fault] {
-        &self.0
     }
 
     /// Returns the first matching fault, and reduces its count.
@@ -259,13 +217,7 @@ mod tests {
 
     #[test]
     fn a_name_is_the_same_in_json_and_in_history() {
-        for mode in [
-            Mode::HoldBefore,
-            Mode::Torn,
-            Mode::status(503),
-            Mode::Drip { ms: 1 },
-            Mode::InvalidJson,
-        ] {
+        for mode in [Mode::HoldBefore, Mode::Torn, Mode::status(503)] {
             assert_eq!(serde_json::to_value(&mode).unwrap()["mode"], mode.name());
         }
     }

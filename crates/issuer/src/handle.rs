@@ -145,11 +145,6 @@ impl Handle {
         self.0.change(|state| state.script.clear_of(client));
     }
 
-    /// The remaining faults.
-    pub fn faults(&self) -> Vec<Fault> {
-        self.0.lock().script.faults().to_vec()
-    }
-
     /// Waits until a request of `client` is held. Callers need a timeout.
     pub async fn held(&self, client: &str) -> Held {
         let of_client = |held: &Held| held.client.as_deref() == Some(client);
@@ -209,11 +204,6 @@ impl Handle {
         self.0.lock().history.clone()
     }
 
-    /// Clears the history and its counts; tokens and families stay.
-    pub fn reset(&self) {
-        self.0.change(|state| state.history.clear());
-    }
-
     /// Waits until `look` returns a value for the history. Callers need a timeout.
     pub async fn until<T>(&self, mut look: impl FnMut(&History) -> Option<T>) -> T {
         self.0.until(|state| look(&state.history)).await
@@ -222,11 +212,6 @@ impl Handle {
     /// Every family, including revoked ones.
     pub fn families(&self) -> Vec<Family> {
         self.0.lock().ledger.families().cloned().collect()
-    }
-
-    /// Every registered client.
-    pub fn clients(&self) -> Vec<Client> {
-        self.0.lock().ledger.clients().cloned().collect()
     }
 
     /// Starts to stop, without waiting.

@@ -20,10 +20,6 @@ use serde::{Deserialize, Serialize};
 /// Maximum number of records; the oldest are deleted first.
 const RECORDS_MAX: usize = 200_000;
 
-/// Requests by client, grant type and result: `requests`, `ok`, an OAuth error, `injected`,
-/// `reuse_detected`.
-pub type Counts = BTreeMap<String, BTreeMap<String, BTreeMap<String, u64>>>;
-
 /// A token request. Tokens appear only as the first 12 hex digits of their SHA-256.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -89,7 +85,7 @@ pub enum End {
 /// Two requests that were open at the same time.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Overlap {
-    /// The client or family of both requests.
+    /// The client of both requests.
     pub of: String,
     /// `seq` of the earlier request.
     pub first: u64,
@@ -114,18 +110,6 @@ impl History {
             .filter(move |record| record.client.as_deref() == Some(client))
     }
 
-    /// Returns requests of one *client* that were open at the same time. Use it if each credential
-    /// has its own client; otherwise use [`History::overlaps_in_families`].
-    pub fn overlaps(&self) -> Vec<Overlap> {
-        self.overlaps_by(|record| record.client.as_deref())
-    }
-
-    /// Returns requests of one *family* that were open at the same time. Requests without a family
-    /// (no token was issued, no known refresh token was presented) are ignored.
-    pub fn overlaps_in_families(&self) -> Vec<Overlap> {
-        self.overlaps_by(|record| record.grant_id.as_deref())
-    }
-
     /// How often each refresh token was presented, by its digest.
     pub fn presentations(&self) -> BTreeMap<String, u64> {
         let mut shown = BTreeMap::new();
@@ -140,39 +124,11 @@ impl History {
         self.records().filter(|record| record.reuse).count()
     }
 
-    /// Requests by client, grant type and result.
-    pub fn counts(&self) -> Counts {
-        let mut counts = Counts::new();
-        for record in self.records() {
-            let named = |name: &Option<String>| name.clone().unwrap_or_else(|| "?".to_owned());
-            let row = counts
-                .entry(named(&record.client))
-                .or_default()
-                .entry(named(&record.grant))
-                .or_default();
-            let mut count = |what: &str| *row.entry(what.to_owned()).or_default() += 1;
-            count("requests");
-            match (&record.error, record.status) {
-                (Some(error), _) => count(error),
-                (None, Some(200)) => count("ok"),
-                (None, Some(status)) => count(&format!("http_{status}")),
-                (None, None) => {}
-            }
-            if record.fault.is_some() {
-                count("injected");
-            }
-            if record.reuse {
-                count("reuse_detected");
-            }
-        }
-        counts
-    }
-
-    /// Returns each pair of requests with the same `key` that were open at the same time.
-    fn overlaps_by<'a>(&'a self, key: impl Fn(&'a Record) -> Option<&'a str>) -> Vec<Overlap> {
+    /// Returns each pair of requests of one client that were open at the same time.
+    pub fn overlaps(&self) -> Vec<Overlap> {
         let mut groups: BTreeMap<&str, Vec<&Record>> = BTreeMap::new();
         for record in self.records() {
-            if let Some(of) = key(record) {
+            if let Some(of) = &record.client {
                 groups.entry(of).or_default().push(record);
             }
         }
@@ -212,10 +168,6 @@ impl History {
         let first = self.0.front()?.seq;
         self.0
             .get_mut(usize::try_from(seq.checked_sub(first)?).ok()?)
-    }
-
-    pub(crate) fn clear(&mut self) {
-        self.0.clear();
     }
 }
 

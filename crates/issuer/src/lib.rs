@@ -47,7 +47,7 @@ pub use config::Config;
 pub use desk::Held;
 pub use fault::{Fault, Mode, Release};
 pub use handle::{Handle, Seeded};
-pub use history::{Counts, End, History, Overlap, Record};
+pub use history::{End, History, Overlap, Record};
 pub use ledger::Family;
 pub use secret::Secret;
 pub use server::{Issuer, Running};

@@ -39,8 +39,7 @@ impl Issuer {
             .route("/token", post(token::token))
             .route("/revoke", post(revocation::revoke))
             .route("/resource", get(resource::resource))
-            .route("/v1/chat/completions", post(resource::model))
-            .route("/introspect", post(resource::introspect));
+            .route("/v1/chat/completions", post(resource::model));
         if config.admin {
             router = router.nest("/admin", admin::router());
         }

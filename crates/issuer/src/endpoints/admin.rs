@@ -1,9 +1,8 @@
-//! `/admin`: the functions of [`Handle`] over HTTP, for tests that run the test issuer as a
-//! separate process. There is no authentication. Times are seconds in the configuration of clients,
-//! and milliseconds elsewhere.
+//! `/admin`: the functions of [`Handle`] that the tests of a cluster call over HTTP. There is no
+//! authentication. Times are seconds in the configuration of clients, and milliseconds elsewhere.
 //!
-//! The tests' other issuer, which is built on the `oidc-provider` library, has the same API, so
-//! that one test client controls both. A *family* is one refresh token with all the tokens that
+//! The tests' other issuer, which is built on the `oidc-provider` library, has these calls too,
+//! so that one test client controls both. A *family* is one refresh token with all the tokens that
 //! descend from it. A *held* request is one that a scripted fault has paused until it is released.
 
 use std::sync::Arc;
@@ -18,7 +17,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::desk::Desk;
-use crate::{Client, Fault, Handle, Record, Release};
+use crate::{Client, Family, Fault, Handle, History, Overlap, Release};
 
 /// Maximum wait of `GET /admin/held`, in milliseconds.
 const HELD_WAIT_MS_MAX: u64 = 60_000;
@@ -31,23 +30,17 @@ type Desks = State<Arc<Desk>>;
 pub(crate) fn router() -> Router<Arc<Desk>> {
     Router::new()
         .route("/health", get(health))
-        .route("/clients", get(clients))
         .route("/client", post(client))
         .route("/seed", post(seed))
-        .route("/service-account", post(service_account))
         .route("/ttl", post(ttl))
         .route("/latency", post(latency))
-        .route("/advance", post(advance))
         .route("/revoke", post(revoke))
-        .route("/fault", get(faults).post(fault).delete(clear_faults))
+        .route("/fault", post(fault).delete(clear_faults))
         .route("/held", get(held))
         .route("/release", post(release))
         .route("/history", get(history))
         .route("/overlaps", get(overlaps))
-        .route("/presentations", get(presentations))
-        .route("/stats", get(stats))
         .route("/families", get(families))
-        .route("/reset", post(reset))
 }
 
 fn handle(State(desk): Desks) -> Handle {
@@ -60,10 +53,6 @@ fn not_found(what: &str) -> Response {
 
 async fn health(desk: Desks) -> Json<Value> {
     Json(json!({ "ok": true, "issuer": handle(desk).url() }))
-}
-
-async fn clients(desk: Desks) -> Json<Vec<Client>> {
-    Json(handle(desk).clients())
 }
 
 /// Registers or replaces a client.
@@ -89,6 +78,7 @@ fn one() -> u32 {
 /// Creates families and returns their first refresh tokens. Registers an unknown client with the
 /// secret `<client_id>-secret`.
 async fn seed(desk: Desks, Json(seed): Json<Seed>) -> Response {
+    let is_registered = desk.lock().ledger.client(&seed.client_id).is_some();
     let handle = handle(desk);
     if seed.n > SEED_MAX {
         return (
@@ -97,11 +87,7 @@ async fn seed(desk: Desks, Json(seed): Json<Seed>) -> Response {
         )
             .into_response();
     }
-    if !handle
-        .clients()
-        .iter()
-        .any(|client| client.id == seed.client_id)
-    {
+    if !is_registered {
         let secret = format!("{}-secret", seed.client_id);
         handle.register(Client::new(&seed.client_id).secret(secret));
     }
@@ -109,34 +95,6 @@ async fn seed(desk: Desks, Json(seed): Json<Seed>) -> Response {
         .filter_map(|_| handle.seed_again(&seed.client_id))
         .collect();
     Json(seeded).into_response()
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Account {
-    email: String,
-    public_key: Option<String>,
-}
-
-/// Trusts a public key. Without one, creates a key pair and returns Google's key file.
-async fn service_account(desk: Desks, Json(account): Json<Account>) -> Response {
-    let handle = handle(desk);
-    let made = match account.public_key {
-        Some(key) => handle
-            .trust(&account.email, &key)
-            .map(|()| json!({ "trusted": account.email })),
-        None => handle
-            .service_account(&account.email)
-            .map(|made| made.key_file(handle.url())),
-    };
-    match made {
-        Ok(body) => Json(body).into_response(),
-        Err(error) => (
-            StatusCode::BAD_REQUEST,
-            Json(json!({ "error": error.to_string() })),
-        )
-            .into_response(),
-    }
 }
 
 #[derive(Deserialize)]
@@ -175,12 +133,6 @@ async fn latency(desk: Desks, Json(time): Json<Milliseconds>) -> Json<Value> {
     Json(json!({ "ok": true }))
 }
 
-/// Moves the clock for token expiry ahead.
-async fn advance(desk: Desks, Json(time): Json<Milliseconds>) -> Json<Value> {
-    handle(desk).advance(Duration::from_millis(time.ms));
-    Json(json!({ "ok": true }))
-}
-
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Revoke {
@@ -195,20 +147,14 @@ async fn revoke(desk: Desks, Json(revoke): Json<Revoke>) -> Response {
     }
 }
 
-async fn faults(desk: Desks) -> Json<Vec<Fault>> {
-    Json(handle(desk).faults())
+async fn fault(desk: Desks, Json(fault): Json<Fault>) -> Json<Value> {
+    handle(desk).fault(fault);
+    Json(json!({ "ok": true }))
 }
 
-async fn fault(desk: Desks, Json(fault): Json<Fault>) -> Json<Vec<Fault>> {
-    let handle = handle(desk);
-    handle.fault(fault);
-    Json(handle.faults())
-}
-
-async fn clear_faults(desk: Desks) -> Json<Vec<Fault>> {
-    let handle = handle(desk);
-    handle.clear_faults();
-    Json(handle.faults())
+async fn clear_faults(desk: Desks) -> Json<Value> {
+    handle(desk).clear_faults();
+    Json(json!({ "ok": true }))
 }
 
 #[derive(Deserialize)]
@@ -255,92 +201,15 @@ async fn release(desk: Desks, Json(releasing): Json<Releasing>) -> Json<Value> {
     Json(json!({ "released": released }))
 }
 
-#[derive(Deserialize)]
-struct Range {
-    client: Option<String>,
-    /// Only records with a greater `seq`.
-    #[serde(default)]
-    since: u64,
+async fn history(desk: Desks) -> Json<History> {
+    Json(handle(desk).history())
 }
 
-async fn history(desk: Desks, Query(range): Query<Range>) -> Json<Vec<Record>> {
-    let wanted = |record: &&Record| {
-        record.seq > range.since && (range.client.is_none() || record.client == range.client)
-    };
-    Json(
-        handle(desk)
-            .history()
-            .records()
-            .filter(wanted)
-            .cloned()
-            .collect(),
-    )
+/// Lists the pairs of token requests of one client that were open at the same time.
+async fn overlaps(desk: Desks) -> Json<Vec<Overlap>> {
+    Json(handle(desk).history().overlaps())
 }
 
-#[derive(Deserialize, Default)]
-#[serde(rename_all = "snake_case")]
-enum By {
-    #[default]
-    Client,
-    Family,
-}
-
-#[derive(Deserialize)]
-struct Grouping {
-    #[serde(default)]
-    by: By,
-}
-
-/// Lists the pairs of token requests of one client, or of one family, that were open at the same
-/// time.
-async fn overlaps(desk: Desks, Query(grouping): Query<Grouping>) -> Json<Value> {
-    let history = handle(desk).history();
-    Json(json!(match grouping.by {
-        By::Client => history.overlaps(),
-        By::Family => history.overlaps_in_families(),
-    }))
-}
-
-/// Says how often each refresh token was presented.
-async fn presentations(desk: Desks) -> Json<Value> {
-    Json(json!(handle(desk).history().presentations()))
-}
-
-async fn stats(desk: Desks) -> Json<Value> {
-    let handle = handle(desk);
-    let (history, families) = (handle.history(), handle.families());
-    Json(json!({
-        "issuer": handle.url(),
-        "seq": history.records().next_back().map_or(0, |record| record.seq),
-        "counts": history.counts(),
-        "totals": {
-            "families": families.len(),
-            "reuse_detected": families.iter().map(|family| family.reuse_detected).sum::<u64>(),
-            "forks": families.iter().map(|family| family.forks).sum::<u64>(),
-            "revoked": families.iter().filter(|family| !family.is_alive()).count(),
-            "overlaps": history.overlaps().len(),
-        },
-        "reuse_events": history.records().filter(|record| record.reuse).collect::<Vec<_>>(),
-    }))
-}
-
-#[derive(Deserialize)]
-struct Of {
-    client: Option<String>,
-}
-
-async fn families(desk: Desks, Query(of): Query<Of>) -> Json<Value> {
-    let mut families = handle(desk).families();
-    families.retain(|family| {
-        of.client
-            .as_ref()
-            .is_none_or(|client| *client == family.client)
-    });
-    Json(json!(families))
-}
-
-/// Clears the history. Clients, tokens and faults stay.
-async fn reset(desk: Desks) -> Json<Value> {
-    handle(desk).reset();
-    Json(json!({ "ok": true }))
+async fn families(desk: Desks) -> Json<Vec<Family>> {
+    Json(handle(desk).families())
 }

@@ -1,36 +1,27 @@
 //! Responses of the test issuer's token endpoint: correct ones, and those that a fault (`Mode`)
-//! scripted by a test has replaced, slowed down or damaged.
+//! scripted by a test has replaced or damaged.
 
-use std::collections::VecDeque;
+use std::collections::BTreeMap;
 use std::io;
-use std::time::Duration;
 
 use axum::body::Body;
-use axum::http::{HeaderName, HeaderValue, Response, StatusCode, header};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
 use bytes::Bytes;
-use futures::stream;
+use futures::{StreamExt, stream};
 use serde_json::{Value, json};
 
 use crate::client::ExpiresIn;
 use crate::endpoints::exchange::Exchange;
 use crate::endpoints::refusal::{Code, Refusal};
 use crate::endpoints::request::TOKEN_EXCHANGE;
-use crate::fault::{Mode, OVERSIZED_BYTES_MAX};
 use crate::history::End;
 use crate::ledger::Minted;
-
-/// Spaces that fill an oversized response, 64 KiB at a time.
-static BLANKS: [u8; 1 << 16] = [b' '; 1 << 16];
 
 /// A complete response.
 pub(crate) struct Answer {
     status: StatusCode,
-    headers: Vec<(HeaderName, HeaderValue)>,
-    chunks: VecDeque<Bytes>,
-    /// Value of `Content-Length`; `None` sends the body in chunks.
-    length: Option<usize>,
-    /// Time between two chunks.
-    pace: Duration,
+    headers: HeaderMap,
+    body: Bytes,
     /// Whether the connection is closed before the end of the body.
     torn: bool,
 }
@@ -41,34 +32,22 @@ impl Answer {
     }
 
     fn raw(status: u16, body: String) -> Self {
-        let mut answer = Self {
+        let headers = HeaderMap::from_iter([
+            (
+                header::CONTENT_TYPE,
+                HeaderValue::from_static("application/json"),
+            ),
+            // RFC 6749 §5.1: responses with tokens must not be stored.
+            (header::CACHE_CONTROL, HeaderValue::from_static("no-store")),
+            (header::PRAGMA, HeaderValue::from_static("no-cache")),
+            (header::CONTENT_LENGTH, HeaderValue::from(body.len())),
+        ]);
+        Self {
             status: StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR),
-            headers: Vec::new(),
-            length: None,
-            chunks: VecDeque::new(),
-            pace: Duration::ZERO,
+            headers,
+            body: body.into(),
             torn: false,
-        };
-        answer.body(body);
-        answer.header(
-            header::CONTENT_TYPE,
-            HeaderValue::from_static("application/json"),
-        );
-        // RFC 6749 §5.1: responses with tokens must not be stored.
-        answer.header(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
-        answer.header(header::PRAGMA, HeaderValue::from_static("no-cache"));
-        answer
-    }
-
-    fn body(&mut self, body: impl Into<Bytes>) {
-        let body = body.into();
-        self.length = Some(body.len());
-        self.chunks = VecDeque::from([body]);
-    }
-
-    fn header(&mut self, name: HeaderName, value: HeaderValue) {
-        self.headers.retain(|(known, _)| *known != name);
-        self.headers.push((name, value));
+        }
     }
 
     /// Returns a successful response
@@ -105,7 +84,7 @@ impl Answer {
             json!({ "error": refusal.code.name(), "error_description": refusal.description });
         let mut answer = Self::json(refusal.code.status(), &body);
         if refusal.code == (Code::InvalidClient { challenge: true }) {
-            answer.header(
+            answer.headers.insert(
                 header::WWW_AUTHENTICATE,
                 HeaderValue::from_static("Basic realm=\"token\""),
             );
@@ -113,69 +92,26 @@ impl Answer {
         answer
     }
 
-    /// Returns the response of a fault that replaces the processing of the request; `None` for
-    /// other faults. `url` is the issuer's own.
-    pub(crate) fn unserved(mode: &Mode, url: &str) -> Option<Self> {
-        match mode {
-            Mode::Status {
-                status,
-                headers,
-                body,
-            } => {
-                let body = body
-                    .as_str()
-                    .map_or_else(|| body.to_string(), str::to_owned);
-                let mut answer = Self::raw(*status, body);
-                for (name, value) in headers {
-                    if let (Ok(name), Ok(value)) =
-                        (HeaderName::try_from(name), HeaderValue::try_from(value))
-                    {
-                        answer.header(name, value);
-                    }
-                }
-                Some(answer)
+    /// Returns the response of `Mode::Status`. A `body` that is a string is sent as text.
+    pub(crate) fn scripted(status: u16, headers: &BTreeMap<String, String>, body: &Value) -> Self {
+        let body = body
+            .as_str()
+            .map_or_else(|| body.to_string(), str::to_owned);
+        let mut answer = Self::raw(status, body);
+        for (name, value) in headers {
+            if let (Ok(name), Ok(value)) =
+                (HeaderName::try_from(name), HeaderValue::try_from(value))
+            {
+                answer.headers.insert(name, value);
             }
-            Mode::Redirect { location } => {
-                let mut answer = Self::raw(307, String::new());
-                let location = location.clone().unwrap_or_else(|| format!("{url}/token"));
-                answer.header(header::LOCATION, HeaderValue::try_from(location).ok()?);
-                Some(answer)
-            }
-            _ => None,
         }
+        answer
     }
 
-    /// Changes a correct response as the fault demands.
-    pub(crate) fn bent(mut self, mode: &Mode) -> Self {
-        match mode {
-            Mode::InvalidJson => self.body("{\"access_token\": <html>"),
-            Mode::Drip { ms } => {
-                let whole = std::mem::take(&mut self.chunks);
-                self.chunks = whole
-                    .iter()
-                    .flat_map(|chunk| (0..chunk.len()).map(|at| chunk.slice(at..=at)))
-                    .collect();
-                self.pace = Duration::from_millis(*ms);
-            }
-            Mode::Oversized { bytes } => {
-                let mut missing = (*bytes)
-                    .min(OVERSIZED_BYTES_MAX)
-                    .saturating_sub(self.length.unwrap_or_default());
-                while missing > 0 {
-                    let blanks = missing.min(BLANKS.len());
-                    self.chunks.push_back(Bytes::from_static(&BLANKS[..blanks]));
-                    missing -= blanks;
-                }
-                self.length = None;
-            }
-            Mode::Torn => {
-                for chunk in &mut self.chunks {
-                    chunk.truncate(chunk.len() / 2);
-                }
-                self.torn = true;
-            }
-            _ => {}
-        }
+    /// Cuts the body in half. `Content-Length` still announces all of it.
+    pub(crate) fn torn(mut self) -> Self {
+        self.body.truncate(self.body.len() / 2);
+        self.torn = true;
         self
     }
 
@@ -185,64 +121,25 @@ impl Answer {
 
     /// Converts to an HTTP response. `exchange`, the request's open record in the history, ends
     /// when the last byte is passed to the connection.
-    pub(crate) fn into_response(self, exchange: Exchange) -> Response<Body> {
-        let mut response = Response::new(Body::empty());
-        *response.status_mut() = self.status;
-        response.headers_mut().extend(self.headers);
-        if let Some(length) = self.length {
-            response
-                .headers_mut()
-                .insert(header::CONTENT_LENGTH, HeaderValue::from(length));
-        }
-        let pouring = Pouring {
-            chunks: self.chunks,
-            pace: Duration::ZERO,
-            torn: self.torn,
-            exchange,
-        };
-        let pace = self.pace;
-        *response.body_mut() =
-            Body::from_stream(stream::unfold(pouring, move |mut pouring| async move {
-                let chunk = pouring.next().await?;
-                pouring.pace = pace;
-                Some((chunk, pouring))
-            }));
-        response
-    }
-}
-
-/// A body that is being sent.
-struct Pouring {
-    chunks: VecDeque<Bytes>,
-    /// Time to wait before the next chunk; zero before the first one.
-    pace: Duration,
-    /// Whether to close the connection after the last chunk, which leaves the body incomplete.
-    torn: bool,
-    exchange: Exchange,
-}
-
-impl Pouring {
-    /// Returns the next chunk, and records the end of the request when it is reached.
-    async fn next(&mut self) -> Option<io::Result<Bytes>> {
-        if !self.pace.is_zero() {
-            tokio::time::sleep(self.pace).await;
-        }
-        let chunk = self.chunks.pop_front();
-        match chunk {
-            None if self.torn => {
+    pub(crate) fn into_response(self, mut exchange: Exchange) -> Response<Body> {
+        let body = if self.torn {
+            let cut = async move {
                 // Let the server flush its buffer before the error closes the connection.
                 tokio::task::yield_now().await;
-                self.exchange.end(End::Dropped);
-                Some(Err(io::ErrorKind::ConnectionAborted.into()))
-            }
-            _ => {
-                // The server reads no more chunks after `Content-Length` bytes, so the last chunk
-                // is the end.
-                if self.chunks.is_empty() && !self.torn {
-                    self.exchange.end(End::Answered);
-                }
-                chunk.map(Ok)
-            }
-        }
+                exchange.end(End::Dropped);
+                Err(io::Error::from(io::ErrorKind::ConnectionAborted))
+            };
+            Body::from_stream(stream::iter([Ok(self.body)]).chain(stream::once(cut)))
+        } else {
+            // The server reads nothing after `Content-Length` bytes, so this chunk is the end.
+            Body::from_stream(stream::once(async move {
+                exchange.end(End::Answered);
+                io::Result::Ok(self.body)
+            }))
+        };
+        let mut response = Response::new(body);
+        *response.status_mut() = self.status;
+        *response.headers_mut() = self.headers;
+        response
     }
 }

@@ -1,16 +1,15 @@
 //! Endpoints of the test issuer that show whether an access token works: two resources that require
-//! one, and introspection.
+//! one.
 //!
 //! Each reports the token's *generation*, which grows by one with each new token of a grant. So a
 //! test can see which token a caller used.
 
 use std::sync::Arc;
 
+use axum::Json;
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use axum::{Form, Json};
-use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::desk::Desk;
@@ -81,33 +80,4 @@ fn bearer(desk: &Desk, headers: &HeaderMap) -> Result<AccessToken, InvalidToken>
     live.ok_or(InvalidToken {
         challenge: "Bearer error=\"invalid_token\"",
     })
-}
-
-#[derive(Deserialize)]
-pub(crate) struct Introspection {
-    token: String,
-}
-
-/// `POST /introspect` ([RFC 7662 §2](https://www.rfc-editor.org/rfc/rfc7662#section-2)), without
-/// authentication.
-pub(crate) async fn introspect(
-    State(desk): State<Arc<Desk>>,
-    Form(form): Form<Introspection>,
-) -> Response {
-    let state = desk.lock();
-    let moment = desk.now();
-    let now = state.ledger_time(moment);
-    let Some(token) = state.ledger.active(now, &form.token) else {
-        return Json(json!({ "active": false })).into_response();
-    };
-    let left = token.expires_at.saturating_sub(now);
-    Json(json!({
-        "active": true,
-        "client_id": token.client_id,
-        "grant_id": token.grant_id,
-        "generation": token.generation,
-        "token_type": "Bearer",
-        "exp": moment.unix_ms / 1000 + left.as_secs(),
-    }))
-    .into_response()
 }

@@ -81,21 +81,23 @@ async fn serve(desk: &Arc<Desk>, seq: u64, request: TokenRequest, fault: Option<
     }
     match &fault {
         Some(Mode::DropBefore) => return Outcome::Drop,
-        Some(Mode::DelayBefore { ms }) => tokio::time::sleep(Duration::from_millis(*ms)).await,
         Some(mode @ Mode::HoldBefore) if hold(desk, seq, &request, mode).await == Release::Drop => {
             return Outcome::Drop;
         }
-        Some(mode) => {
-            if let Some(answer) = Answer::unserved(mode, &desk.url) {
-                desk.change(|state| {
-                    if let Some(record) = state.history.record(seq) {
-                        record.status = Some(answer.status());
-                    }
-                });
-                return Outcome::Answer(answer);
-            }
+        Some(Mode::Status {
+            status,
+            headers,
+            body,
+        }) => {
+            let answer = Answer::scripted(*status, headers, body);
+            desk.change(|state| {
+                if let Some(record) = state.history.record(seq) {
+                    record.status = Some(answer.status());
+                }
+            });
+            return Outcome::Answer(answer);
         }
-        None => {}
+        _ => {}
     }
     let answer = match desk.serve(seq, &request) {
         Ok((minted, scope)) => Answer::minted(&minted, scope, request.grant_type()),
@@ -107,8 +109,8 @@ async fn serve(desk: &Arc<Desk>, seq: u64, request: TokenRequest, fault: Option<
         Some(mode @ Mode::HoldAfter) if hold(desk, seq, &request, mode).await == Release::Drop => {
             return Outcome::Drop;
         }
-        Some(mode) => return Outcome::Answer(answer.bent(mode)),
-        None => {}
+        Some(Mode::Torn) => return Outcome::Answer(answer.torn()),
+        _ => {}
     }
     Outcome::Answer(answer)
 }

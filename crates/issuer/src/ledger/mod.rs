@@ -133,10 +133,6 @@ impl Ledger {
         self.clients.get_mut(id)
     }
 
-    pub(crate) fn clients(&self) -> impl Iterator<Item = &Client> {
-        self.clients.values()
-    }
-
     pub(crate) fn families(&self) -> impl Iterator<Item = &Family> {
         self.families.values().map(|(family, _)| family)
     }

@@ -1,5 +1,7 @@
 //! Tests of the HTTP API that controls the issuer.
 
+use std::time::Duration;
+
 use evermint_issuer::{Config, End, History, Issuer};
 use serde_json::{Value, json};
 
@@ -70,42 +72,29 @@ async fn a_test_out_of_process_seeds_faults_releases_and_reads_the_evidence() {
         overlaps,
         json!([{ "of": "rt-007", "first": 1, "second": 2 }])
     );
-    assert_eq!(
-        get(&url, "/overlaps?by=family")
-            .await
-            .as_array()
-            .unwrap()
-            .len(),
-        1
-    );
-    let stats = get(&url, "/stats").await;
-    assert_eq!(
-        stats["counts"]["rt-007"]["refresh_token"],
-        json!({ "requests": 2, "ok": 1, "invalid_grant": 1, "injected": 1, "reuse_detected": 1 })
-    );
-    assert_eq!(stats["totals"]["revoked"], 1);
-    let families = get(&url, "/families?client=rt-007").await;
+    let families = get(&url, "/families").await;
     assert_eq!(families.as_array().unwrap().len(), 2);
-    let presentations = get(&url, "/presentations").await;
     assert_eq!(
-        presentations.as_object().unwrap().values().next().unwrap(),
-        2
+        issuer
+            .handle()
+            .history()
+            .presentations()
+            .into_values()
+            .next(),
+        Some(2)
     );
 
-    let history: History =
-        serde_json::from_value(get(&url, "/history?client=rt-007&since=0").await).unwrap();
+    let history: History = serde_json::from_value(get(&url, "/history").await).unwrap();
     assert_eq!(history.overlaps().len(), 1);
     assert!(
         history
             .records()
             .all(|record| record.end == Some(End::Answered))
     );
-    tell(&url, "/reset", json!({})).await;
-    assert_eq!(get(&url, "/history").await, json!([]));
 }
 
 #[tokio::test]
-async fn a_client_and_a_service_account_can_be_made_over_http() {
+async fn a_client_can_be_made_over_http() {
     let (issuer, _) = issuer().await;
     let url = issuer.url();
     let client = json!({ "client_id": "rt-007", "client_secret": "rt-007-secret", "grace": 30, "expires_in": "text" });
@@ -121,12 +110,9 @@ async fn a_client_and_a_service_account_can_be_made_over_http() {
         200,
         "within grace"
     );
-    tell(url, "/advance", json!({ "ms": 30_001 })).await;
+    issuer.handle().advance(Duration::from_millis(30_001));
     assert_eq!(refresh_as_seeded(url, token).await.unwrap().status, 400);
 
-    let key_file = tell(url, "/service-account", json!({ "email": "robot@x.test" })).await;
-    assert_eq!(key_file["client_email"], "robot@x.test");
-    assert_eq!(key_file["token_uri"], issuer.token_url());
     let grant_id = seeded[0]["grant_id"].clone();
     tell(url, "/revoke", json!({ "grant_id": grant_id })).await;
     let unknown = posted(url, "/revoke", json!({ "grant_id": "none" })).await;

@@ -74,67 +74,9 @@ async fn a_status_is_answered_with_its_headers_and_nothing_is_spent() {
 }
 
 #[tokio::test]
-async fn a_redirect_points_back_and_spends_nothing() {
-    let (answer, _, unspent) = under(Mode::Redirect { location: None }).await;
-    let answer = answer.unwrap();
-    assert_eq!(answer.status, 307);
-    assert!(
-        answer.headers["location"]
-            .to_str()
-            .unwrap()
-            .ends_with("/token")
-    );
-    assert!(unspent);
-}
-
-#[tokio::test]
-async fn delays_come_before_or_after_the_token_is_spent() {
-    let (_, before, _) = under(Mode::DelayBefore { ms: 30 }).await;
-    assert!(before.served_ms.unwrap() - before.arrived_ms >= 30.0);
+async fn a_delay_comes_after_the_token_is_spent() {
     let (_, after, _) = under(Mode::DelayAfter { ms: 30 }).await;
     assert!(after.ended_ms.unwrap() - after.served_ms.unwrap() >= 30.0);
-}
-
-#[tokio::test]
-async fn a_drip_is_slow_and_whole() {
-    let (answer, record, unspent) = under(Mode::Drip { ms: 1 }).await;
-    assert!(answer.unwrap().body["access_token"].is_string());
-    assert!(
-        record.ended_ms.unwrap() - record.served_ms.unwrap() >= 100.0,
-        "one byte at a time"
-    );
-    assert_eq!((record.end, unspent), (Some(End::Answered), false));
-}
-
-#[tokio::test]
-async fn an_oversized_answer_has_no_length_and_all_its_bytes() {
-    let (issuer, seed) = issuer().await;
-    issuer
-        .handle()
-        .fault(Fault::once("c", Mode::Oversized { bytes: 1_000_000 }));
-    let form = [
-        ("grant_type", "refresh_token"),
-        ("refresh_token", seed.refresh_token.expose()),
-        ("client_id", "c"),
-        ("client_secret", "s"),
-    ];
-    let response = http()
-        .post(issuer.token_url())
-        .form(&form)
-        .send()
-        .await
-        .unwrap();
-    assert_eq!(response.content_length(), None);
-    assert_eq!(response.bytes().await.unwrap().len(), 1_000_000);
-}
-
-#[tokio::test]
-async fn an_answer_that_is_not_json_comes_with_200() {
-    let (answer, record, unspent) = under(Mode::InvalidJson).await;
-    let answer = answer.unwrap();
-    assert_eq!(answer.status, 200);
-    assert!(answer.body.is_string(), "it did not parse");
-    assert_eq!((record.end, unspent), (Some(End::Answered), false));
 }
 
 #[tokio::test]

@@ -137,17 +137,9 @@ async fn an_access_token_ends_with_its_lifetime() {
         .await
         .unwrap()
         .text("access_token");
-    let introspect = || {
-        reply(
-            http()
-                .post(format!("{}/introspect", issuer.url()))
-                .form(&[("token", &access)]),
-        )
-    };
-    assert_eq!(introspect().await.unwrap().body["active"], true);
+    assert_eq!(resource(issuer.url(), &access).await.status, 200);
     issuer.handle().advance(Duration::from_secs(5));
     assert_eq!(resource(issuer.url(), &access).await.status, 401);
-    assert_eq!(introspect().await.unwrap().body, json!({ "active": false }));
 }
 
 #[tokio::test]

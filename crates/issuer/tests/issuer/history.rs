@@ -33,9 +33,6 @@ async fn an_overlap_is_seen_and_requests_in_a_row_are_none() {
         (overlaps[0].first, overlaps[0].second),
         (held.seq, held.seq + 1)
     );
-    let in_families = handle.history().overlaps_in_families();
-    assert_eq!(in_families.len(), 1);
-    assert_eq!(in_families[0].of, seed.grant_id);
 }
 
 #[tokio::test]
@@ -92,23 +89,21 @@ async fn a_request_held_before_is_served_even_when_its_client_has_gone() {
 }
 
 #[tokio::test]
-async fn a_client_that_hangs_up_is_seen_during_a_delay_and_a_drip() {
-    for mode in [Mode::DelayAfter { ms: 600_000 }, Mode::Drip { ms: 600_000 }] {
-        let (issuer, seed) = issuer().await;
-        let handle = issuer.handle();
-        handle.fault(Fault::once("c", mode));
-        let request = refreshing(issuer.url(), seed.refresh_token.expose());
-        within(handle.until(|history| {
-            history
-                .records()
-                .find(|record| record.served_ms.is_some())
-                .map(drop)
-        }))
-        .await;
-        request.abort();
-        assert_eq!(ended(handle, 1).await.end, Some(End::ClientGone));
-        issuer.shutdown().await;
-    }
+async fn a_client_that_hangs_up_is_seen_during_a_delay() {
+    let (issuer, seed) = issuer().await;
+    let handle = issuer.handle();
+    handle.fault(Fault::once("c", Mode::DelayAfter { ms: 600_000 }));
+    let request = refreshing(issuer.url(), seed.refresh_token.expose());
+    within(handle.until(|history| {
+        history
+            .records()
+            .find(|record| record.served_ms.is_some())
+            .map(drop)
+    }))
+    .await;
+    request.abort();
+    assert_eq!(ended(handle, 1).await.end, Some(End::ClientGone));
+    issuer.shutdown().await;
 }
 
 #[tokio::test]

@@ -7,5 +7,4 @@ mod admin;
 mod faults;
 mod grants;
 mod history;
-mod process;
 mod support;
