@@ -79,7 +79,6 @@ impl Planner<'_> {
 
         // Find the specification for a key that the change supplies, trying the current one first.
         // The key can be for another strategy, as an access key of AWS is.
-
         let mut given = self.change.given().chain(in_refresh);
         let spec_for_key = given.find_map(|name| {
             spec.into_iter()
