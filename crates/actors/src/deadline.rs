@@ -7,7 +7,7 @@
 
 use std::future::ready;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use evermint_core::credential::Credential;
@@ -17,6 +17,7 @@ use evermint_core::port::{Clock, StateView};
 use evermint_core::requester::Requester;
 use evermint_core::secret::Secret;
 use evermint_protocol::deadline::Deadline;
+use evermint_runtime::lock;
 use evermint_seal::{Context, Keyring};
 use futures::future::BoxFuture;
 use tokio::time::timeout;
@@ -150,8 +151,7 @@ impl MintDeadline for ClockDeadline {
     }
 
     fn admission(&self) -> Option<Admission> {
-        let admission = self.admission.lock();
-        admission.unwrap_or_else(PoisonError::into_inner).take()
+        lock(&self.admission).take()
     }
 
     fn requester(&self) -> Option<&Requester> {

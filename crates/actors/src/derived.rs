@@ -91,7 +91,7 @@ pub(crate) fn check_result(
 }
 
 /// Decrypts the token that a credential currently serves, even if it has expired.
-fn current_token(app: &AppState, credential: &Credential) -> Option<Secret> {
+pub(crate) fn current_token(app: &AppState, credential: &Credential) -> Option<Secret> {
     let key = &credential.id.key;
     let sealed = credential.value.as_ref()?.outputs.get(key)?;
     let context = Context::value(&credential.id, key);

@@ -24,13 +24,14 @@ use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use evermint_core::encoding;
 use evermint_core::id::{CredentialId, SessionId, TicketId};
 use evermint_failpoint::{Defect, has_defect};
 use evermint_protocol::journal::JournalEntry;
+use evermint_runtime::lock;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::{Notify, oneshot};
@@ -154,10 +155,7 @@ impl Journal {
             Some(parent) if !parent.as_os_str().is_empty() => sync_dir(parent),
             _ => Ok(()),
         });
-        synced.map_err(|source| JournalError::Read {
-            path: dir.to_owned(),
-            source,
-        })
+        synced.map_err(unreadable(dir))
     }
 
     /// Reads the journal in `dir`. Damaged files are renamed, and their entries count as lost. Also
@@ -425,10 +423,6 @@ impl Entries {
         self.files.remove(&file);
         Some(file)
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Runs disk IO where it cannot block the async runtime.

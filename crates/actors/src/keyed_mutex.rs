@@ -6,9 +6,10 @@
 //! journal on disk is still running while a new actor starts.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 
 use evermint_core::id::CredentialId;
+use evermint_runtime::lock;
 use tokio::sync::OwnedMutexGuard;
 
 type AsyncMutex = tokio::sync::Mutex<()>;
@@ -29,7 +30,7 @@ impl KeyedMutex {
     }
 
     fn mutex(&self, credential: &CredentialId) -> Arc<AsyncMutex> {
-        let mut mutexes = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut mutexes = lock(&self.0);
         if let Some(known) = mutexes.get(credential).and_then(Weak::upgrade) {
             return known;
         }

@@ -44,7 +44,6 @@ mod revoke;
 mod root;
 mod running;
 mod shard;
-pub mod trace;
 mod turn_away;
 
 pub use journal::{Journal, JournalError};

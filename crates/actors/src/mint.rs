@@ -45,7 +45,7 @@ use tracing::Span;
 
 use crate::app::AppState;
 use crate::deadline::{ClockDeadline, ResponseWriter, TicketCheck};
-use crate::{derived, trace};
+use crate::derived;
 
 /// Waits until this replica's rate limit, concurrency limit and circuit breaker for the issuer
 /// allow the credential's next mint.
@@ -174,10 +174,10 @@ pub(crate) fn is_attended(credential: &Credential) -> bool {
 pub(crate) fn span(task: &MintTask) -> Span {
     tracing::info_span!(
         "mint",
-        { trace::CREDENTIAL } = %task.credential.id,
-        { trace::TICKET } = %task.ticket,
-        { trace::ATTEMPT } = task.credential.attempt.0,
-        { trace::REASON } = task.credential.ticket().map(|t| t.reason.as_str()),
+        credential = %task.credential.id,
+        ticket = %task.ticket,
+        attempt = task.credential.attempt.0,
+        reason = task.credential.ticket().map(|t| t.reason.as_str()),
     )
 }
 
@@ -350,7 +350,7 @@ fn delay_retry_for_operator(app: &AppState, task: &MintTask, mut failure: Failur
 
 /// The keyed hashes of the refresh token that a mint has replaced and of the new one. With them,
 /// the cluster recognizes a token that somebody submits again. `None` if the refresh token was not
-/// replaced, or if not all replicas can store them yet.
+/// replaced.
 fn fingerprints(
     app: &AppState,
     credential: &Credential,
@@ -467,13 +467,8 @@ fn is_token_of_login(app: &AppState, credential: &Credential) -> bool {
 
 /// Hides the stored key in the error of its command. The minter does not know that key.
 fn without_current_key(app: &AppState, credential: &Credential, mut failure: Failure) -> Failure {
-    let id = &credential.id;
     if credential.has_key_command()
-        && let Some(sealed) = credential
-            .value
-            .as_ref()
-            .and_then(|value| value.outputs.get(&id.key))
-        && let Ok(key) = app.keyring().open(&Context::value(id, &id.key), sealed)
+        && let Some(key) = derived::current_token(app, credential)
         && let Some(key) = key.expose_str()
     {
         failure.cause = failure.cause.replace(key, "[redacted]");

@@ -7,13 +7,14 @@
 //! follow.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use evermint_core::credential::Credential;
 use evermint_core::id::{ReplicaId, Workspace};
 use evermint_core::requester::Requester;
 use evermint_core::time::UnixMs;
+use evermint_runtime::lock;
 use tokio::sync::{Mutex as FairMutex, Notify};
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -67,7 +68,7 @@ impl OfferPacer {
         is_of_one_app: bool,
     ) -> Option<Arc<OfferLine>> {
         let affected = Affected::with(credential, is_of_one_app)?;
-        Some(Arc::clone(locked(&self.0).entry(affected).or_default()))
+        Some(Arc::clone(lock(&self.0).entry(affected).or_default()))
     }
 
     /// Learns from a credential that has changed at `now`: whether some replica has minted it, and
@@ -76,7 +77,7 @@ impl OfferPacer {
         if !is_minted && credential.failover.is_none() {
             return;
         }
-        let lines = locked(&self.0);
+        let lines = lock(&self.0);
         if lines.is_empty() {
             return;
         }
@@ -92,7 +93,7 @@ impl OfferPacer {
 
     /// Forgets the lines in which nobody waits, once their scouts' burst is available again.
     pub(crate) fn prune(&self) {
-        locked(&self.0).retain(|_, line| Arc::strong_count(line) > 1 || !line.scouts.is_full());
+        lock(&self.0).retain(|_, line| Arc::strong_count(line) > 1 || !line.scouts.is_full());
     }
 }
 
@@ -130,7 +131,7 @@ impl OfferLine {
 
         // At the end of an outage, one replica is the first to notice. The others must not pass
         // their whole queues to it.
-        let streak = locked(&self.streak).as_mut().map(|streak| {
+        let streak = lock(&self.streak).as_mut().map(|streak| {
             let before = *streak;
             streak.has_probed = true;
             before
@@ -151,7 +152,7 @@ impl OfferLine {
     pub(crate) async fn resumed_after(&self, time: UnixMs) {
         loop {
             let minted = self.minted.notified();
-            if locked(&self.streak).is_some_and(|streak| streak.first_at > time) {
+            if lock(&self.streak).is_some_and(|streak| streak.first_at > time) {
                 return;
             }
             minted.await;
@@ -164,16 +165,16 @@ impl OfferLine {
         mut replicas: impl Iterator<Item = ReplicaId>,
         now: UnixMs,
     ) -> bool {
-        let minted_at = locked(&self.streak).map(|streak| streak.last_at);
+        let minted_at = lock(&self.streak).map(|streak| streak.last_at);
         let since = now
             .minus(FAILURE_AGE_MAX)
             .max(minted_at.unwrap_or_default());
-        let failed_at = locked(&self.failed_at);
+        let failed_at = lock(&self.failed_at);
         replicas.all(|replica| failed_at.get(&replica).is_some_and(|at| *at > since))
     }
 
     fn note_failures(&self, credential: &Credential) {
-        let mut failed_at = locked(&self.failed_at);
+        let mut failed_at = lock(&self.failed_at);
         for (replica, attempt) in credential.failover.iter().flat_map(|f| &f.failed) {
             let latest = failed_at.entry(*replica).or_default();
             *latest = attempt.at.max(*latest);
@@ -181,7 +182,7 @@ impl OfferLine {
     }
 
     fn note_mint(&self, now: UnixMs) {
-        let mut streak = locked(&self.streak);
+        let mut streak = lock(&self.streak);
         *streak = Some(match *streak {
             Some(streak) if now.since(streak.last_at) < SILENCE => Streak {
                 last_at: now,
@@ -223,10 +224,6 @@ impl TokenBucket {
         let full_at = self.0.try_lock();
         full_at.is_ok_and(|full_at| full_at.is_none_or(|at| at <= Instant::now()))
     }
-}
-
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -4,11 +4,12 @@
 //! kept in memory, and only for a few seconds.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 
 use evermint_core::id::CredentialId;
 use evermint_core::priority::READER_TIMEOUT;
 use evermint_core::time::UnixMs;
+use evermint_runtime::lock;
 
 /// The time of each credential's last announcement.
 #[derive(Default)]
@@ -17,7 +18,7 @@ pub(crate) struct AnnouncedReaders(Mutex<BTreeMap<CredentialId, UnixMs>>);
 impl AnnouncedReaders {
     /// Records announcements, and returns the credentials for which no reader was waiting before.
     pub(crate) fn record(&self, mut ids: Vec<CredentialId>, now: UnixMs) -> Vec<CredentialId> {
-        let mut announced = self.lock();
+        let mut announced = lock(&self.0);
         ids.retain(|id| {
             let previous = announced.insert(id.clone(), now);
             previous.is_none_or(|at| at + READER_TIMEOUT <= now)
@@ -26,15 +27,11 @@ impl AnnouncedReaders {
     }
 
     pub(crate) fn announced_at(&self, id: &CredentialId) -> Option<UnixMs> {
-        self.lock().get(id).copied()
+        lock(&self.0).get(id).copied()
     }
 
     /// Forgets the readers who have left.
     pub(crate) fn prune(&self, now: UnixMs) {
-        self.lock().retain(|_, at| now < *at + READER_TIMEOUT);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<CredentialId, UnixMs>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0).retain(|_, at| now < *at + READER_TIMEOUT);
     }
 }

@@ -7,12 +7,13 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::{fs, io};
 
 use evermint_core::id::{AuthorizationEpoch, CredentialId, Generation, Position, TicketId};
 use evermint_core::secret::Sealed;
 use evermint_core::state::State;
+use evermint_runtime::lock;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -102,14 +103,17 @@ impl Responses {
 
     /// The responses for a credential; the oldest is first.
     pub fn get(&self, credential: &CredentialId) -> Vec<StoredResponse> {
-        let slots = self.lock().get(credential).cloned().unwrap_or_default();
+        let slots = lock(&self.stored)
+            .get(credential)
+            .cloned()
+            .unwrap_or_default();
         let mut responses: Vec<_> = slots.into_values().collect();
         responses.sort_by_key(|response| response.position);
         responses
     }
 
     pub(crate) fn has(&self, credential: &CredentialId) -> bool {
-        self.lock().contains_key(credential)
+        lock(&self.stored).contains_key(credential)
     }
 
     /// Stores a response. It is on disk when this returns. If the credential has no file left, it
@@ -119,7 +123,7 @@ impl Responses {
     /// The error of the file system. The response is then only in memory.
     pub(crate) async fn save(self: &Arc<Self>, response: StoredResponse) -> io::Result<()> {
         let suffix = {
-            let mut stored = self.lock();
+            let mut stored = lock(&self.stored);
             let slots = stored.entry(response.credential.clone()).or_default();
             let suffix = next_suffix(slots);
             slots.insert(suffix, response.clone());
@@ -142,7 +146,7 @@ impl Responses {
 
     /// Removes the responses that are no longer needed.
     pub(crate) fn prune(&self, state: &State) {
-        self.lock().retain(|credential, slots| {
+        lock(&self.stored).retain(|credential, slots| {
             slots.retain(|suffix, response| {
                 response.is_needed(state) || !remove(&self.path(credential, suffix))
             });
@@ -154,10 +158,6 @@ impl Responses {
         let key = xxh3_128(credential.key.as_str().as_bytes());
         let name = format!("{}-{key:032x}.{suffix}", credential.provider);
         Path::new(&self.dir).join(name)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<CredentialId, Slots>> {
-        self.stored.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -27,7 +27,6 @@ use futures::FutureExt;
 use crate::app::AppState;
 use crate::deadline::ClockDeadline;
 use crate::mint::{self, failure};
-use crate::trace;
 
 /// An access token with less time may have expired when it reaches the issuer.
 const LIFETIME_MIN: Duration = Duration::from_secs(60);
@@ -43,9 +42,9 @@ pub(crate) async fn run(app: &AppState, task: &RevokeTask) -> Result<(), Failure
         )),
     };
     match &result {
-        Ok(()) => tracing::info!({ trace::CREDENTIAL } = %id.credential, "revoked at the issuer"),
+        Ok(()) => tracing::info!(credential = %id.credential, "revoked at the issuer"),
         Err(failure) => tracing::warn!(
-            { trace::CREDENTIAL } = %id.credential,
+            credential = %id.credential,
             tries = task.tries,
             class = ?failure.class,
             cause = failure.cause,
@@ -195,7 +194,7 @@ async fn store_new_tokens(app: &AppState, id: &RevocationId, minted: &Minted) {
         Err(error) => Some(error.to_string()),
     };
     if let Some(error) = error {
-        tracing::warn!({ trace::CREDENTIAL } = %credential, error, "cannot store the new tokens of a revocation");
+        tracing::warn!(credential = %credential, error, "cannot store the new tokens of a revocation");
     }
 }
 

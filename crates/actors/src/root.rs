@@ -1,6 +1,7 @@
 //! `Tree`, the public handle that starts and stops a replica's actors, and the root actor, which
 //! restarts its three children when they exit. The crate's documentation shows the tree.
 
+use std::collections::HashMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -168,7 +169,7 @@ enum Supervised {
 struct RootState {
     app: Arc<AppState>,
     placement: Option<ActorRef<PlacementMsg>>,
-    supervised: Vec<(ActorId, Supervised)>,
+    supervised: HashMap<ActorId, Supervised>,
     /// The timers of pending restarts.
     restarts: JoinSet<()>,
 }
@@ -191,7 +192,7 @@ impl Actor for RootActor {
         Ok(RootState {
             app,
             placement: None,
-            supervised: Vec::new(),
+            supervised: HashMap::new(),
             restarts: JoinSet::new(),
         })
     }
@@ -234,14 +235,9 @@ impl Actor for RootActor {
             }
         };
 
-        let Some(at) = state
-            .supervised
-            .iter()
-            .position(|(id, _)| *id == child.get_id())
-        else {
+        let Some(child_kind) = state.supervised.remove(&child.get_id()) else {
             return Ok(());
         };
-        let (_, child_kind) = state.supervised.swap_remove(at);
         if child_kind == Supervised::Placement {
             state.placement = None;
         }
@@ -291,7 +287,7 @@ impl RootState {
                 child.get_id()
             }
         };
-        self.supervised.push((id, child_kind));
+        self.supervised.insert(id, child_kind);
         Ok(())
     }
 }

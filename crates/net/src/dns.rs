@@ -10,11 +10,11 @@
 use std::collections::{HashMap, HashSet};
 use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
-use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
+use std::sync::{LazyLock, Mutex};
 use std::time::{Duration, Instant};
 
-use evermint_runtime::ThreadPool;
 use evermint_runtime::incidents::Incident;
+use evermint_runtime::{ThreadPool, lock};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -97,7 +97,7 @@ pub async fn lookup_authority(authority: &str, limit: Duration) -> io::Result<Ve
 /// The address may meanwhile belong to another machine, so this is only for servers that the
 /// caller authenticates.
 pub fn remember(host: &str) {
-    let mut names = names();
+    let mut names = lock(&NAMES);
     if names.remembered.len() < NAMES_MAX {
         names.remembered.insert(host.to_owned());
     }
@@ -105,7 +105,7 @@ pub fn remember(host: &str) {
 
 /// The error for a caller that has timed out, if it was still waiting for the addresses of `host`.
 pub fn unanswered(host: &str) -> Option<LookupError> {
-    let names = names();
+    let names = lock(&NAMES);
     let is_waiting = names.running.contains_key(host) && names.kept(host).is_none();
     is_waiting.then(|| LookupError {
         host: host.to_owned(),
@@ -140,8 +140,8 @@ async fn shared_lookup(
     limit: Duration,
     resolve: impl FnOnce(&str) -> io::Result<Vec<SocketAddr>> + Send + 'static,
 ) -> Result<Vec<SocketAddr>, String> {
-    let kept = names().kept(host).cloned();
-    let mut running = names().join_or_start(host, resolve)?;
+    let kept = lock(&NAMES).kept(host).cloned();
+    let mut running = lock(&NAMES).join_or_start(host, resolve)?;
     let wait = match &kept {
         Some(_) => RECOVERY_WAIT
             .saturating_sub(running.began.elapsed())
@@ -167,10 +167,12 @@ async fn shared_lookup(
     };
 
     // After a failed lookup, only a remembered name still has a result.
-    outcome.addresses.or_else(|cause| match names().kept(host) {
-        Some(last) => last.addresses.clone(),
-        None => Err(cause),
-    })
+    outcome
+        .addresses
+        .or_else(|cause| match lock(&NAMES).kept(host) {
+            Some(last) => last.addresses.clone(),
+            None => Err(cause),
+        })
 }
 
 impl Names {
@@ -204,7 +206,7 @@ impl Names {
                 duration: began.elapsed(),
                 ended: Instant::now(),
             };
-            names().finish(name, &outcome);
+            lock(&NAMES).finish(name, &outcome);
             sender.send_replace(Some(outcome));
         });
 
@@ -239,10 +241,6 @@ impl Outcome {
     fn is_recent(&self) -> bool {
         self.ended.elapsed() < KEPT_FOR
     }
-}
-
-fn names() -> MutexGuard<'static, Names> {
-    NAMES.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]
@@ -309,7 +307,7 @@ mod tests {
         result: io::Result<Vec<SocketAddr>>,
     ) -> Result<Vec<SocketAddr>, String> {
         let found = shared_lookup(host, TIMEOUT, |_| result).await;
-        while names().running.contains_key(host) {
+        while lock(&NAMES).running.contains_key(host) {
             tokio::task::yield_now().await;
         }
         found

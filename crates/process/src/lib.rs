@@ -13,5 +13,4 @@ pub mod otlp;
 pub mod proxies;
 pub mod stdio;
 pub mod stop;
-mod system;
 mod terminal_log;

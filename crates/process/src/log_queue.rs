@@ -6,10 +6,11 @@
 
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind, Write};
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use evermint_runtime::incidents::Incident;
+use evermint_runtime::lock;
 
 /// Above this many queued bytes, the oldest lines are dropped.
 const QUEUED_BYTES_MAX: usize = 1 << 20;
@@ -37,7 +38,7 @@ struct QueueState {
 impl LogQueue {
     /// Adds a line. Never waits for the writer.
     pub(crate) fn push(&self, line: Vec<u8>) {
-        let mut state = self.lock();
+        let mut state = lock(&self.state);
         while state.bytes + line.len() > QUEUED_BYTES_MAX && state.pop().is_some() {
             state.count_dropped("standard error is not being read");
         }
@@ -51,7 +52,7 @@ impl LogQueue {
     pub(crate) fn write_next(&self, write: impl FnOnce(&[u8]) -> io::Result<()>) -> u64 {
         let waiting = self
             .pushed
-            .wait_while(self.lock(), |state| state.lines.is_empty());
+            .wait_while(lock(&self.state), |state| state.lines.is_empty());
         let mut state = waiting.unwrap_or_else(PoisonError::into_inner);
         let line = state.pop().unwrap_or_default();
         state.writing_since = Some(Instant::now());
@@ -59,7 +60,7 @@ impl LogQueue {
 
         let written = write(&line);
 
-        let mut state = self.lock();
+        let mut state = lock(&self.state);
         state.writing_since = None;
         if state.lines.is_empty() {
             self.emptied.notify_all();
@@ -79,19 +80,15 @@ impl LogQueue {
             |state: &mut QueueState| !state.lines.is_empty() || state.writing_since.is_some();
         drop(
             self.emptied
-                .wait_timeout_while(self.lock(), timeout, is_busy),
+                .wait_timeout_while(lock(&self.state), timeout, is_busy),
         );
     }
 
     /// How long the running write has taken so far.
     pub(crate) fn stalled_for(&self) -> Duration {
-        self.lock()
+        lock(&self.state)
             .writing_since
             .map_or(Duration::ZERO, |since| since.elapsed())
-    }
-
-    fn lock(&self) -> MutexGuard<'_, QueueState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -138,7 +135,7 @@ mod tests {
 
         let mut written = Vec::new();
         let mut dropped = 0;
-        while !queue.lock().lines.is_empty() {
+        while !lock(&queue.state).lines.is_empty() {
             dropped += queue.write_next(|line| write_patiently(&mut written, line));
         }
 

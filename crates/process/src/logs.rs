@@ -5,12 +5,13 @@ use std::backtrace::{Backtrace, BacktraceStatus};
 use std::collections::VecDeque;
 use std::io::{self, IsTerminal as _, Write};
 use std::panic::{self, PanicHookInfo};
-use std::sync::{Arc, LazyLock, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, LazyLock, Mutex, OnceLock};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow};
 use evermint_runtime::incidents::Incident;
+use evermint_runtime::lock;
 use rustix::termios::{LocalModes, tcgetattr};
 use serde::{Deserialize, Serialize};
 use tracing_subscriber::EnvFilter;
@@ -127,7 +128,7 @@ struct SharedTerminal(Mutex<VecDeque<Vec<u8>>>);
 
 impl Write for &SharedTerminal {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        let mut held = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut held = lock(&self.0);
         if held.len() == HELD_MAX {
             held.pop_front();
         }
@@ -142,7 +143,7 @@ impl Write for &SharedTerminal {
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        let mut held = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut held = lock(&self.0);
         held.drain(..).for_each(|line| QUEUE.push(line));
         Ok(())
     }

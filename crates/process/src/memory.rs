@@ -5,7 +5,6 @@ use anyhow::{Context, Result};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::exit::advised;
-use crate::system;
 
 /// With glibc's allocator, `malloc` and `free` take a fifth of the time of a write to the cluster.
 #[cfg(not(feature = "jemalloc"))]
@@ -35,7 +34,10 @@ pub fn no_core_dumps() -> Result<()> {
 /// `CAP_SYS_PTRACE`, such as root, still can. Children are not affected. Other systems than Linux
 /// have no such switch.
 pub fn protect() -> Result<()> {
-    system::forbid_inspection().context("cannot forbid core dumps")
+    #[cfg(target_os = "linux")]
+    rustix::process::set_dumpable_behavior(rustix::process::DumpableBehavior::NotDumpable)
+        .context("cannot forbid core dumps")?;
+    Ok(())
 }
 
 /// Locks every page of this process in memory at its first use, so that no secret is written to
@@ -48,7 +50,7 @@ pub fn lock() -> Result<()> {
     let limit = getrlimit(Resource::Memlock);
     let raised = limit == unlimited || setrlimit(Resource::Memlock, unlimited).is_ok();
     let problem = if raised {
-        match system::lock_memory() {
+        match lock_all_pages() {
             Ok(()) => return Ok(()),
             Err(error) => error.to_string(),
         }
@@ -63,6 +65,17 @@ pub fn lock() -> Result<()> {
         "remove the limit for this process (LimitMEMLOCK=infinity in systemd, --ulimit memlock=-1 for \
          containers), or disable swap and the setting memory_lock",
     ))
+}
+
+#[cfg(target_os = "linux")]
+fn lock_all_pages() -> std::io::Result<()> {
+    use rustix::mm::{MlockAllFlags as Flags, mlockall};
+    Ok(mlockall(Flags::CURRENT | Flags::FUTURE | Flags::ONFAULT)?)
+}
+
+#[cfg(not(target_os = "linux"))]
+fn lock_all_pages() -> Result<()> {
+    anyhow::bail!("only Linux can lock all pages of a process")
 }
 
 #[cfg(all(test, target_os = "linux"))]

@@ -7,11 +7,11 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError, mpsc};
+use std::sync::{LazyLock, Mutex, mpsc};
 use std::time::{Duration, Instant};
 
-use crate::ThreadPool;
 use crate::incidents::Incident;
+use crate::{ThreadPool, lock};
 
 /// How long an asynchronous caller waits.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -68,7 +68,7 @@ fn admit<T, W: FnOnce() -> T>(
     work: W,
 ) -> io::Result<impl FnOnce() -> T + use<T, W>> {
     let now = Instant::now();
-    let mut paths = unanswered();
+    let mut paths = lock(&UNANSWERED);
     let attempts = paths.entry(path.to_owned()).or_insert(Attempts {
         first: now,
         last: now,
@@ -81,7 +81,7 @@ fn admit<T, W: FnOnce() -> T>(
     let path = path.to_owned();
     Ok(move || {
         let output = work();
-        unanswered().remove(&path);
+        lock(&UNANSWERED).remove(&path);
         output
     })
 }
@@ -99,10 +99,6 @@ fn timed_out(path: &Path) -> io::Error {
     let problem = "the file system does not respond";
     Incident::File.record(format!("{}: {problem}", path.display()));
     io::Error::new(io::ErrorKind::TimedOut, problem)
-}
-
-fn unanswered() -> MutexGuard<'static, BTreeMap<PathBuf, Attempts>> {
-    UNANSWERED.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -2,8 +2,10 @@
 //! them. The log alone is not enough, because it may be what has failed.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
+
+use crate::lock;
 
 /// How long an incident is reported after its last occurrence.
 const REPORTED_FOR: Duration = Duration::from_secs(300);
@@ -38,7 +40,7 @@ static RECORDS: Mutex<BTreeMap<Incident, Record>> = Mutex::new(BTreeMap::new());
 impl Incident {
     /// Records one occurrence. Operators of every workspace can read `description`.
     pub fn record(self, description: impl Into<String>) {
-        let mut records = records();
+        let mut records = lock(&RECORDS);
         let record = Record {
             count: records.get(&self).map_or(0, |record| record.count) + 1,
             last_at: Instant::now(),
@@ -49,18 +51,14 @@ impl Incident {
 
     /// The number of occurrences since the process started.
     pub fn count(self) -> u64 {
-        records().get(&self).map_or(0, |record| record.count)
+        lock(&RECORDS).get(&self).map_or(0, |record| record.count)
     }
 
     /// Describes the last occurrence, if it was within the last five minutes.
     pub fn recent(self) -> Option<String> {
-        let records = records();
+        let records = lock(&RECORDS);
         let record = records.get(&self)?;
         let age = record.last_at.elapsed();
         (age < REPORTED_FOR).then(|| format!("{} ({} s ago)", record.description, age.as_secs()))
     }
-}
-
-fn records() -> MutexGuard<'static, BTreeMap<Incident, Record>> {
-    RECORDS.lock().unwrap_or_else(PoisonError::into_inner)
 }

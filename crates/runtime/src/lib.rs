@@ -11,6 +11,7 @@ mod pool;
 mod simulator;
 mod supervisor;
 
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::{io, thread};
 
 pub use pool::ThreadPool;
@@ -19,6 +20,12 @@ pub use simulator::install;
 pub use simulator::{Simulator, simulator};
 pub use supervisor::{catch_panic, panic_if_planted, supervise};
 use tokio::task::JoinHandle;
+
+/// Locks a mutex whose value is valid after each step, so that a panic elsewhere does not corrupt
+/// it.
+pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
 
 /// Runs a long computation outside of the threads that handle requests.
 pub fn compute<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {

@@ -27,8 +27,6 @@ pub enum ClientAuth {
     None,
     /// A client certificate is optional; it must be signed by one of these CAs.
     Optional(Arc<RootCertStore>),
-    /// A client certificate signed by one of these CAs is required.
-    Required(Arc<RootCertStore>),
     /// This verifier decides.
     Custom(Arc<dyn ClientCertVerifier>),
 }
@@ -56,7 +54,6 @@ pub fn server_config(
     let verifier = match clients {
         ClientAuth::None => Ok(WebPkiClientVerifier::no_client_auth()),
         ClientAuth::Optional(roots) => verifier(roots).allow_unauthenticated().build(),
-        ClientAuth::Required(roots) => verifier(roots).build(),
         ClientAuth::Custom(verifier) => Ok(verifier),
     };
     let verifier = verifier.map_err(unusable)?;
@@ -94,21 +91,10 @@ pub fn client_config(
 }
 
 /// The configuration of a client that trusts the CA certificates in `pem`, or the system's without
-/// `pem`, and presents `identity`.
+/// `pem`, and presents `identity`. Each new connection uses what `files` contain by then.
 ///
 /// # Errors
 /// [`Error::Authorities`] if there is no CA certificate.
-pub fn trusting(
-    pem: Option<&[u8]>,
-    identity: Option<Arc<CertifiedKey>>,
-) -> Result<ClientConfigs, Error> {
-    following(pem, identity, &ClientFiles::default())
-}
-
-/// Like [`trusting`], but each new connection uses what `files` contain by then.
-///
-/// # Errors
-/// As [`trusting`].
 pub fn following(
     pem: Option<&[u8]>,
     identity: Option<Arc<CertifiedKey>>,

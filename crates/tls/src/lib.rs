@@ -17,7 +17,7 @@ mod newest;
 
 pub use accept::{incoming, incoming_reporting};
 pub use balancer::IsBalancer;
-pub use config::{ClientAuth, ClientFiles, client_config, following, server_config, trusting};
+pub use config::{ClientAuth, ClientFiles, client_config, following, server_config};
 pub use connect::Connector;
 pub use error::Error;
 pub use evermint_net::tls::provider;

@@ -11,10 +11,11 @@ use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use evermint_runtime::lock;
 use futures::Stream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
@@ -201,7 +202,7 @@ impl Stream for ConnectionLimiter {
                 .as_ref()
                 .is_some_and(|is| is(client.ip().to_canonical()));
             let slot = self.connections.admit(network(client.ip()), is_proxy);
-            let has_evicted = std::mem::take(&mut self.connections.table().has_evicted);
+            let has_evicted = std::mem::take(&mut lock(&self.connections.table).has_evicted);
             if has_evicted || slot.is_none() {
                 let ConnectionLimits {
                     connections,
@@ -275,7 +276,7 @@ impl OpenConnections {
         if is_proxy {
             (limits.per_address, limits.pending_per_address) = (limits.connections, limits.pending);
         }
-        let mut table = self.table();
+        let mut table = lock(&self.table);
         let (own, own_pending) = table
             .addresses
             .get(&address)
@@ -322,10 +323,6 @@ impl OpenConnections {
             number,
             closed: Some(closed),
         })
-    }
-
-    fn table(&self) -> MutexGuard<'_, ConnectionTable> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -376,7 +373,7 @@ struct ConnectionSlot {
 impl ConnectionSlot {
     /// Marks the connection as no longer pending.
     fn establish(&self) {
-        let mut guard = self.connections.table();
+        let mut guard = lock(&self.connections.table);
         let table = &mut *guard;
         if let Some(entry) = table.addresses.get_mut(&self.address)
             && let Some(close) = entry.pending.remove(&self.number)
@@ -389,7 +386,7 @@ impl ConnectionSlot {
 
 impl Drop for ConnectionSlot {
     fn drop(&mut self) {
-        self.connections.table().remove(self.address, self.number);
+        lock(&self.connections.table).remove(self.address, self.number);
     }
 }
 

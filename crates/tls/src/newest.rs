@@ -5,8 +5,9 @@
 //! callers out.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
+use evermint_runtime::lock;
 use tokio::sync::oneshot;
 
 /// The newest calls of callers that are not authenticated yet. A call is ended if it is still
@@ -30,7 +31,7 @@ impl NewestCalls {
     /// receiver resolves.
     pub fn begin(&self) -> oneshot::Receiver<()> {
         let (end, ended) = oneshot::channel();
-        let mut calls = self.calls.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut calls = lock(&self.calls);
         calls.push_back(end);
         if calls.len() > self.max {
             calls.pop_front();

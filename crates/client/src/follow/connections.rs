@@ -232,7 +232,7 @@ fn header(prefix: &str, secret: &Secret) -> Result<MetadataValue<Ascii>, CallFai
 
 /// Checks the CA certificate when the client is built, not at the first connection.
 pub(crate) fn check_ca(ca: &Certificate) -> Result<(), Error> {
-    match evermint_tls::trusting(Some(ca.as_ref()), None) {
+    match evermint_tls::following(Some(ca.as_ref()), None, &Default::default()) {
         Ok(_) => Ok(()),
         // The name of the setting already says that the problem is in the CA certificates.
         Err(evermint_tls::Error::Authorities(problem)) => {

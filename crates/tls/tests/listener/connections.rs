@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use evermint_tls::{
     ClientAuth, ClientConfigs, ClientFiles, ConnectionLimiter, ConnectionLimits, Files,
-    ParsedFiles, follow, incoming, server_config, trusting,
+    ParsedFiles, follow, incoming, server_config,
 };
 use futures::StreamExt as _;
 use rcgen::{CertificateParams, KeyPair};
@@ -229,5 +229,5 @@ fn files_that_cannot_be_used_are_named() {
         let error = files.read().err().expect(told).to_string();
         assert!(error.contains(told), "{error}");
     }
-    assert!(trusting(Some(b"not in PEM"), None).is_err());
+    assert!(evermint_tls::following(Some(b"not in PEM"), None, &Default::default()).is_err());
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use evermint_tls::{
     ClientAuth, ConnectionLimiter, ConnectionLimits, ServerConfigs, incoming, provider,
-    server_config, trusting,
+    server_config,
 };
 use futures::StreamExt as _;
 use rcgen::KeyPair;
@@ -55,7 +55,12 @@ fn configs() -> (ServerConfigs, Arc<ClientConfig>) {
     let key = KeyPair::generate().unwrap();
     let certificate = rcgen::CertificateParams::new(["here".to_owned()]).unwrap();
     let certificate = certificate.self_signed(&key).unwrap();
-    let trusted = trusting(Some(certificate.pem().as_bytes()), None).unwrap();
+    let trusted = evermint_tls::following(
+        Some(certificate.pem().as_bytes()),
+        None,
+        &Default::default(),
+    )
+    .unwrap();
     let client = trusted.borrow().clone();
     let chain = vec![certificate.der().clone()];
     let key = PrivateKeyDer::Pkcs8(key.serialize_der().into());
