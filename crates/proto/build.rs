@@ -11,7 +11,7 @@
 //!   secrets.
 //! * `Method` names the method that takes a request.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::{env, fs};
@@ -60,10 +60,7 @@ fn encoded(field: &mut FieldDescriptorProto) {
 
 /// `evermint.v1`, its descriptors for reflection, and the server of encoded bundles.
 fn public(root: &Path, out: &Path) -> Result<()> {
-    let files = protos(&root.join("evermint/v1"))?;
-    let mut compiler = Compiler::new([root])?;
-    compiler.include_source_info(true).include_imports(true);
-    compiler.open_files(&files)?;
+    let compiler = compile(root, "evermint/v1")?;
     let pool = compiler.descriptor_pool();
     fs::write(
         out.join("evermint.v1.bin"),
@@ -78,34 +75,9 @@ fn public(root: &Path, out: &Path) -> Result<()> {
 
 /// The protocol between replicas.
 fn replica(root: &Path, out: &Path) -> Result<()> {
-    let files = protos(&root.join("replica/v1"))?;
-    let target = out.join("replica");
-    fs::create_dir_all(&target)?;
-    let mut include = String::new();
-    if !files.is_empty() {
-        let mut compiler = Compiler::new([root])?;
-        compiler.include_source_info(true).include_imports(true);
-        compiler.open_files(&files)?;
-        let pool = compiler.descriptor_pool();
-        let builder = tonic_prost_build::configure();
-        generate(&pool, compiler.file_descriptor_set(), builder, &target)?;
-        let packages: BTreeSet<_> = pool
-            .files()
-            .map(|f| f.package_name().to_owned())
-            .filter(|p| !p.starts_with("google."))
-            .collect();
-        for package in packages {
-            for kind in ["rs", "debug.rs"] {
-                writeln!(
-                    include,
-                    "include!({:?});",
-                    target.join(format!("{package}.{kind}"))
-                )?;
-            }
-        }
-    }
-    fs::write(out.join("replica.rs"), include)?;
-    Ok(())
+    let compiler = compile(root, "replica/v1")?;
+    let (pool, files) = (compiler.descriptor_pool(), compiler.file_descriptor_set());
+    generate(&pool, files, tonic_prost_build::configure(), out)
 }
 
 /// Generates the code of each package, with secrets kept out of `Debug`.
@@ -115,7 +87,6 @@ fn generate(
     builder: Builder,
     out: &Path,
 ) -> Result<()> {
-    fs::create_dir_all(out)?;
     // They declare only options.
     files.file.retain(|f| !f.package().starts_with("google."));
     let mut skipped = Vec::new();
@@ -331,18 +302,19 @@ fn redacted(
     Ok(())
 }
 
-/// The proto files of a directory, in order; none if it is not there.
-fn protos(directory: &Path) -> Result<Vec<PathBuf>> {
-    let Ok(entries) = fs::read_dir(directory) else {
-        return Ok(Vec::new());
-    };
+/// Compiles the proto files of a directory below `root`, in order.
+fn compile(root: &Path, directory: &str) -> Result<Compiler> {
     let mut files = Vec::new();
-    for entry in entries {
+    for entry in fs::read_dir(root.join(directory))? {
         let path = entry?.path();
         if path.extension().is_some_and(|e| e == "proto") {
             files.push(path);
         }
     }
     files.sort();
-    Ok(files)
+
+    let mut compiler = Compiler::new([root])?;
+    compiler.include_source_info(true).include_imports(true);
+    compiler.open_files(&files)?;
+    Ok(compiler)
 }

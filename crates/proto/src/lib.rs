@@ -106,7 +106,8 @@ pub mod replica {
         reason = "generated"
     )]
     pub mod v1 {
-        include!(concat!(env!("OUT_DIR"), "/replica.rs"));
+        include!(concat!(env!("OUT_DIR"), "/replica.v1.rs"));
+        include!(concat!(env!("OUT_DIR"), "/replica.v1.debug.rs"));
     }
 }
 
