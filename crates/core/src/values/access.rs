@@ -5,7 +5,6 @@
 //! The presets and the syntax follow those of OpenShell, another product.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
@@ -73,7 +72,8 @@ pub enum AccessLevel {
 }
 
 /// A pattern for HTTP requests: one allow or deny rule.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, derive_more::Display)]
+#[display("{method} {path}")]
 pub struct RequestPattern {
     /// In upper case, or `*`.
     pub method: String,
@@ -108,11 +108,12 @@ pub struct ToolPattern(String);
 ///
 /// Both kinds share these lists, so that a replica which does not know tools refuses the rule
 /// instead of ignoring a field.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, derive_more::Display)]
 pub enum Rule {
     /// `METHOD PATH`.
     Request(RequestPattern),
     /// `TOOL NAME`.
+    #[display("{TOOL} {_0}")]
     Tool(ToolPattern),
 }
 
@@ -196,15 +197,6 @@ impl FromStr for Rule {
     }
 }
 
-impl fmt::Display for Rule {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Request(pattern) => pattern.fmt(f),
-            Self::Tool(pattern) => write!(f, "{TOOL} {pattern}"),
-        }
-    }
-}
-
 /// Parses `METHOD PATH`, or `METHOD` for all paths.
 impl FromStr for RequestPattern {
     type Err = InvalidRule;
@@ -234,12 +226,6 @@ impl FromStr for RequestPattern {
             });
         };
         Err(InvalidRule(problem))
-    }
-}
-
-impl fmt::Display for RequestPattern {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {}", self.method, self.path)
     }
 }
 
