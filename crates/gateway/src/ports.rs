@@ -11,16 +11,14 @@ use evermint_core::audit::Origin;
 use evermint_core::command::RemoveReplica;
 use evermint_core::credential::RefreshConfig;
 use evermint_core::field::FieldError;
-use evermint_core::id::{CredentialId, Name, Position, ReplicaId, SessionId, TicketId, Workspace};
+use evermint_core::id::{CredentialId, Name, Position, ReplicaId, TicketId, Workspace};
 use evermint_core::network::IpNetwork;
 use evermint_core::port::{Prober, ProposeError, Proposer, ShareAnswers, ShareHandler, StateView};
 use evermint_core::profile::catalog::Catalog;
 use evermint_core::secret::{Sealed, Secret};
 use evermint_core::state::State;
 use evermint_core::strategy::Strategy;
-use evermint_core::time::CalendarMs;
-use evermint_protocol::progress::Impairment;
-use evermint_protocol::voters::VoterHealth;
+pub use evermint_protocol::status::{MemberRole, MemberStatus};
 use evermint_seal::Keyring;
 
 use crate::metrics::Metrics;
@@ -244,47 +242,4 @@ pub struct RaftStatus {
     pub snapshot_index: u64,
     /// The members, as the leader knows them.
     pub peers: BTreeMap<ReplicaId, MemberStatus>,
-}
-
-/// The role and progress of a replica, for operators.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct MemberStatus {
-    /// Changes with each start of its process.
-    pub session: Option<SessionId>,
-    /// Log entries that it lacks.
-    pub lag: Option<u64>,
-    /// Age of its newest heartbeat at the leader.
-    pub last_contact: Option<Duration>,
-    /// The newest position that it has applied.
-    pub applied: Option<Position>,
-    /// Its log contains nothing up to this position.
-    pub purged: Option<Position>,
-    /// The names of its key-encryption keys; first the one that it prefers for all data keys.
-    pub keks: Vec<String>,
-    /// How many milliseconds its wall clock is ahead of the cluster clock.
-    pub clock_ahead_ms: Option<i64>,
-    /// The version of its program; empty if unknown.
-    pub version: String,
-    /// The newest feature level that its program supports; 0 if unknown.
-    pub feature_level: u32,
-    /// Date of its newest scheduled backup.
-    pub last_backup: Option<CalendarMs>,
-    /// Why its last scheduled backup failed; empty if it did not.
-    pub backup_problem: String,
-    /// Its health, according to the leader.
-    pub health: Option<VoterHealth>,
-    /// Why it makes no progress although it runs.
-    pub impairment: Option<Impairment>,
-}
-
-/// The Raft role of a replica.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "standard Raft terms")]
-pub enum MemberRole {
-    Leader,
-    Follower,
-    Candidate,
-    Learner,
-    /// The replica has stopped, or is not a member yet.
-    Down,
 }

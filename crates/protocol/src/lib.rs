@@ -33,5 +33,6 @@ pub mod progress;
 pub mod reader;
 pub mod recovery;
 pub mod revoker;
+pub mod status;
 mod ticket_timers;
 pub mod voters;

@@ -43,8 +43,6 @@ pub struct Config {
     /// Maximum size of the log in bytes. When it is exceeded, a checkpoint of the state replaces
     /// the older half.
     pub log_bytes: u64,
-    /// Memory that the store may use as a cache, in bytes.
-    pub cache_bytes: u64,
     /// The source of time, which tests replace.
     pub clock: Arc<dyn Clock>,
 }
@@ -150,9 +148,8 @@ impl Default for RaftTiming {
 /// The default of [`Config::log_bytes`].
 const LOG_BYTES: u64 = 64 * 1024 * 1024;
 
-/// The default of [`Config::cache_bytes`]. Reads use the state in memory, so only writes need this
-/// cache.
-pub const CACHE_BYTES: u64 = 8 * 1024 * 1024;
+/// The size of the store's cache. Reads use the state in memory, so only writes need it.
+pub(crate) const CACHE_BYTES: u64 = 8 * 1024 * 1024;
 
 impl Config {
     /// A replica with the default settings that keeps its data in `data_dir`.
@@ -168,7 +165,6 @@ impl Config {
             tls: None,
             timing: RaftTiming::default(),
             log_bytes: LOG_BYTES,
-            cache_bytes: CACHE_BYTES,
             clock: Arc::new(SystemClock),
         }
     }
@@ -228,10 +224,7 @@ impl Config {
                 "the lifetime of certificates must be 1 s to 90 days",
             )?;
         }
-        require(
-            self.cache_bytes >= 1024 * 1024,
-            "cache_bytes must be at least 1 MiB",
-        )?;
+
         if let Some(bootstrap) = &self.bootstrap {
             bootstrap
                 .settings

@@ -162,7 +162,7 @@ impl Error {
 }
 
 /// Names replicas in a message, as in "replica 1" or "replicas 2, 3".
-pub(crate) fn replica_list(replicas: impl IntoIterator<Item = ReplicaId>) -> String {
+pub fn replica_list(replicas: impl IntoIterator<Item = ReplicaId>) -> String {
     let ids: Vec<String> = replicas.into_iter().map(|id| id.to_string()).collect();
     let noun = if ids.len() == 1 {
         "replica"

@@ -15,16 +15,18 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use evermint_core::command::{Answer, Command, Proposal};
-use evermint_core::id::{Position, ReplicaId, RequestId, SessionId};
+use evermint_core::command::{Answer, Command};
+use evermint_core::id::{Position, ReplicaId, SessionId};
 use evermint_core::port::LeaderContact;
 use evermint_core::time::{MonoMs, UnixMs};
 use evermint_core::version::FEATURE_LEVEL;
 use evermint_failpoint::{Defect, has_defect};
 use evermint_proto::replica::v1 as wire;
+use evermint_protocol::leader::Leader;
 use evermint_protocol::progress::{DiskWatch, Impairment, STALL};
 use evermint_protocol::reader::{Freshness, RECENT};
 use evermint_protocol::voters::{RegisteredReplicas, VoterHealth};
+use evermint_runtime::lock;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::{ReadPolicy, ServerState};
 use tokio::sync::{Notify, watch};
@@ -33,16 +35,14 @@ use uuid::Uuid;
 use crate::config::{Config, RaftTiming};
 use crate::error::Error;
 use crate::membership::refused::RefusedJoins;
-use crate::mutex::lock;
 use crate::network::leases::{LeaderId, LeaseBook};
 use crate::network::peer_status::{BackupStatus, HeartbeatReport, PeerStatus, VERSION};
 use crate::network::peers::{PeerClient, PeerClients, PeerError, TrafficClass};
 use crate::network::readers::Announcements;
-use crate::raft::Metrics;
 use crate::raft::batch::{Batcher, SubmitError};
 use crate::raft::forward::Forwarder;
 use crate::raft::instance::{Raft, membership};
-use crate::raft::leader_state::LeaderTasks;
+use crate::raft::{Metrics, own_proposal};
 use crate::storage::identity::Member;
 use crate::storage::trust::DiskTrust;
 use crate::storage::view::Views;
@@ -60,7 +60,10 @@ pub(crate) struct Local {
     pub(crate) peer_status: Arc<PeerStatus>,
     pub(crate) batcher: Batcher,
     pub(crate) forwarder: Forwarder,
-    pub(crate) leader_tasks: LeaderTasks,
+    /// Expires tickets and assigns shards while this replica leads.
+    pub(crate) leader_machine: Mutex<Leader>,
+    /// Notified when `leader_machine` has got a heartbeat.
+    pub(crate) heartbeats: Notify,
     pub(crate) timing: RaftTiming,
     /// The names of the key-encryption keys that this replica has.
     pub(crate) keks: Vec<String>,
@@ -155,7 +158,8 @@ impl Local {
             clock,
             peers,
             peer_status,
-            leader_tasks: LeaderTasks::new(timing.lost_after),
+            leader_machine: Mutex::new(Leader::new(timing.lost_after)),
+            heartbeats: Notify::new(),
             timing,
             keks: config.keyring.kek_names(),
             draining: AtomicBool::new(false),
@@ -327,12 +331,7 @@ impl Local {
 
     /// Writes a command of the leader into the local log, without retries.
     pub(crate) async fn submit(&self, command: Command) -> Result<Answer, SubmitError> {
-        let proposal = Proposal {
-            request: RequestId(Uuid::new_v4().as_u128()),
-            by: None,
-            command,
-        };
-        self.batcher.submit(proposal).await
+        self.batcher.submit(own_proposal(command)).await
     }
 
     /// On the leader, returns a *read index*: a position that includes everything that was

@@ -21,6 +21,7 @@ use evermint_core::state::State;
 use evermint_core::time::{CalendarMs, UnixMs};
 use evermint_core::version::Feature;
 use evermint_protocol::progress::Impairment;
+use evermint_runtime::lock;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use openraft::async_runtime::WatchReceiver as _;
@@ -28,7 +29,7 @@ use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 
-use crate::config::Config;
+use crate::config::{CACHE_BYTES, Config};
 use crate::error::Error;
 use crate::local::{Local, raise};
 use crate::membership::succession::{self, Succession};
@@ -38,11 +39,10 @@ use crate::membership::{
     rejoin, upgrade,
 };
 use crate::metrics::Metrics;
-use crate::mutex::lock;
+use crate::network::appends::Network;
 use crate::network::leases::LeaseBook;
 use crate::network::peer_status::{BackupStatus, PeerStatus};
 use crate::network::peers::PeerClients;
-use crate::network::raft::Network;
 use crate::network::security::{ClusterDate, Security};
 use crate::network::server::ServerState;
 use crate::network::transport::Listener;
@@ -104,7 +104,7 @@ impl Node {
         succession::refuse_stopped(&config.data_dir)?;
 
         let clock = SharedClock::new(config.clock.clone());
-        let disk = DataDir::open(&config.data_dir, config.cache_bytes, clock.clone()).await?;
+        let disk = DataDir::open(&config.data_dir, CACHE_BYTES, clock.clone()).await?;
         if disk.log.reader.last().is_some() {
             clock.note_restart();
         }
@@ -146,9 +146,13 @@ impl Node {
                                    `evermint cluster init`, or join one with --peers";
                     return Err(Error::Config(problem.to_owned()));
                 }
-                let me =
-                    join::join_or_bootstrap(&config, &peers, &security, &identity, &peer_address)
-                        .await?;
+                let joiner = join::Joiner {
+                    config: &config,
+                    peers: &peers,
+                    identity: &identity,
+                    peer_address: &peer_address,
+                };
+                let me = join::join_or_bootstrap(joiner).await?;
                 identity.member = Some(me);
                 identity.store(&config.data_dir)?;
                 let _ = state.member.set(me);
@@ -321,14 +325,8 @@ impl Node {
     }
 
     /// The status of this replica and its cluster.
-    pub async fn status(&self) -> Status {
-        status::collect(&self.0.local, self.disk_bytes())
-    }
-
-    /// Like [`status`](Self::status), with 0 for `disk_bytes`. It does not block on the disk, so it
-    /// suits polling.
-    pub fn status_without_disk(&self) -> Status {
-        status::collect(&self.0.local, 0)
+    pub fn status(&self) -> Status {
+        status::collect(&self.0.local)
     }
 
     /// What keeps this replica from making progress.

@@ -4,17 +4,16 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use evermint_core::id::{Position, ReplicaId, SessionId};
-use evermint_core::state::State;
+use evermint_core::id::ReplicaId;
 use evermint_protocol::progress::Impairment;
-use evermint_protocol::voters::{RegisteredReplicas, VoterHealth, tolerated_failures};
+use evermint_protocol::status::{MemberRole, MemberStatus};
+use evermint_protocol::voters::{VoterHealth, tolerated_failures};
+use evermint_runtime::lock;
 use openraft::ServerState;
 
 use crate::error::Error;
 use crate::local::Local;
 use crate::membership::members;
-use crate::mutex::lock;
-use crate::network::peer_status::ReplicaStatus;
 use crate::network::search;
 
 /// The status of a replica and its cluster.
@@ -22,53 +21,28 @@ use crate::network::search;
 pub struct Status {
     /// Its id.
     pub replica: ReplicaId,
-    /// Changes with each start of the process.
-    pub session: SessionId,
     /// Its Raft role.
-    pub role: RaftRole,
+    pub role: MemberRole,
     /// Its Raft term.
     pub term: u64,
     /// The leader that it follows, as long as that one has a majority.
     pub leader: Option<ReplicaId>,
-    /// The newest position that it has applied.
-    pub position: Position,
     /// Indices of its log.
     pub log: LogStatus,
     /// The replicas that vote.
     pub voters: Vec<ReplicaId>,
     /// The standbys: replicas that follow the log without a vote.
     pub learners: Vec<ReplicaId>,
-    /// The health of each registered replica, according to the leader.
-    pub health: RegisteredReplicas,
     /// How many voters may fail before writes stop; `None` without a majority.
     pub tolerated_failures: Option<usize>,
-    /// Shards owned by each replica.
-    pub shards: BTreeMap<ReplicaId, usize>,
-    /// Only on the leader: how many log entries each other replica is behind; `None` if unknown.
-    pub lag: BTreeMap<ReplicaId, Option<u64>>,
-    /// The status of the members, as the leader knows them.
-    pub reports: BTreeMap<ReplicaId, ReplicaStatus>,
+    /// The members, as the leader knows them. Only the leader knows their lag.
+    pub members: BTreeMap<ReplicaId, MemberStatus>,
     /// Time since the replica was last known to be caught up.
     pub staleness: Option<Duration>,
-    /// Bytes of its store on disk.
-    pub disk_bytes: u64,
     /// Why it has stopped, if it has.
     pub stopped: Option<String>,
     /// Whether the leader has reported that it is no longer a member.
     pub is_removed: bool,
-}
-
-/// The Raft role of a replica.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::Display)]
-#[strum(serialize_all = "kebab-case")]
-#[allow(missing_docs, reason = "the names say it")]
-pub enum RaftRole {
-    Leader,
-    Follower,
-    Candidate,
-    /// Not a voter: new, or removed.
-    Learner,
-    Stopped,
 }
 
 /// Indices of a Raft log; `None` before there is one.
@@ -76,8 +50,6 @@ pub enum RaftRole {
 pub struct LogStatus {
     /// The newest entry stored.
     pub last: Option<u64>,
-    /// The newest entry known to be committed.
-    pub committed: Option<u64>,
     /// The newest entry applied.
     pub applied: Option<u64>,
     /// The newest entry that the snapshot contains.
@@ -87,14 +59,9 @@ pub struct LogStatus {
 }
 
 /// Collects the status.
-pub(crate) fn collect(local: &Local, disk_bytes: u64) -> Status {
+pub(crate) fn collect(local: &Local) -> Status {
     let metrics = local.metrics();
-    let state = local.views.state();
     let membership = metrics.membership_config.membership();
-    let mut shards = BTreeMap::new();
-    for assignment in state.shards.values() {
-        *shards.entry(assignment.replica).or_insert(0) += 1;
-    }
 
     let removed = local.removed.load(Ordering::Relaxed);
     let mut health = local.health();
@@ -137,26 +104,33 @@ pub(crate) fn collect(local: &Local, disk_bytes: u64) -> Status {
         }
     }
 
+    let mut statuses = reports(local);
+    for (id, health) in health {
+        statuses.entry(id).or_default().health = Some(health);
+    }
+    if leads {
+        for (id, lag) in members::lag(&metrics) {
+            statuses.entry(id).or_default().lag = lag;
+        }
+    }
+
     Status {
         replica: local.me.replica,
-        session: local.session,
         role: match (&metrics.running_state, metrics.state) {
-            (Err(_), _) | (_, ServerState::Shutdown) => RaftRole::Stopped,
-            (_, ServerState::Leader) if leads => RaftRole::Leader,
+            (Err(_), _) | (_, ServerState::Shutdown) => MemberRole::Down,
+            (_, ServerState::Leader) if leads => MemberRole::Leader,
             // Raft can still report the leader role while its task hangs, or after the majority is
             // lost.
-            (_, ServerState::Leader) if leader.is_some() => RaftRole::Follower,
-            (_, ServerState::Leader) => RaftRole::Candidate,
-            (_, ServerState::Follower) => RaftRole::Follower,
-            (_, ServerState::Candidate) => RaftRole::Candidate,
-            (_, ServerState::Learner) => RaftRole::Learner,
+            (_, ServerState::Leader) if leader.is_some() => MemberRole::Follower,
+            (_, ServerState::Leader) => MemberRole::Candidate,
+            (_, ServerState::Follower) => MemberRole::Follower,
+            (_, ServerState::Candidate) => MemberRole::Candidate,
+            (_, ServerState::Learner) => MemberRole::Learner,
         },
         term: leader.map_or(metrics.current_term, |(term, _)| term),
         leader: leader.map(|(_, leader)| leader),
-        position: state.meta.position,
         log: LogStatus {
             last: metrics.last_log_index,
-            committed: metrics.local_committed.map(|id| id.index),
             applied: metrics.last_applied.map(|id| id.index),
             snapshot: metrics.snapshot.map(|id| id.index),
             purged: metrics.purged.map(|id| id.index),
@@ -164,16 +138,8 @@ pub(crate) fn collect(local: &Local, disk_bytes: u64) -> Status {
         voters: membership.voter_ids().map(ReplicaId).collect(),
         learners: membership.non_write_voter_ids().map(ReplicaId).collect(),
         tolerated_failures,
-        health,
-        shards,
-        lag: if leads {
-            members::lag(&metrics)
-        } else {
-            BTreeMap::new()
-        },
-        reports: reports(local, &state),
+        members: statuses,
         staleness: local.staleness(),
-        disk_bytes,
         stopped: match metrics.running_state {
             Err(e) => Some(e.to_string()),
             Ok(()) if local.fatal.get().is_some() => local.fatal.get().cloned(),
@@ -184,15 +150,15 @@ pub(crate) fn collect(local: &Local, disk_bytes: u64) -> Status {
 }
 
 /// Returns the status of all members, with the current one of this replica.
-fn reports(local: &Local, state: &State) -> BTreeMap<ReplicaId, ReplicaStatus> {
-    let me = local.me.replica;
+fn reports(local: &Local) -> BTreeMap<ReplicaId, MemberStatus> {
+    let (me, state) = (local.me.replica, local.views.state());
     local.peer_status.set_report(me, local.report());
     let date = state.date(local.clock.now());
     let is_member = |id| state.replicas.contains_key(&id);
     let mut reports = local.peer_status.members(date, is_member);
     for report in reports.values_mut() {
         // The impairment in an outdated report says nothing about the present.
-        if report.age > local.patience() {
+        if report.last_contact > Some(local.patience()) {
             report.impairment = None;
         }
     }

@@ -26,26 +26,19 @@ use crate::wire::{JOURNAL, config, explain, keys};
 /// Errors of the directory, and if the places for backups have any or cannot be read.
 pub async fn init(settings: &Settings) -> Result<()> {
     if Node::is_new(&settings.data_dir) {
-        refuse_second_cluster(settings).await?;
+        // An empty cluster must not take the place of a lost one.
+        let earlier = earlier_cluster(settings).await;
+        if let Some(found) = earlier.context("no cluster was created")? {
+            return Err(advised(
+                format!("no cluster was created, because {found}"),
+                "restore that cluster (docs/guides/operations.md); to start empty, move its backups away, or choose another place for backups",
+            ));
+        }
         evermint_actors::Journal::create(&settings.data_dir.join(JOURNAL))?;
     }
     evermint_replica::init(&settings.data_dir)
         .await
         .map_err(|error| explain(error, settings))
-}
-
-/// Keeps an empty cluster from taking the place of a lost one.
-async fn refuse_second_cluster(settings: &Settings) -> Result<()> {
-    match earlier_cluster(settings)
-        .await
-        .context("no cluster was created")?
-    {
-        Some(found) => Err(advised(
-            format!("no cluster was created, because {found}"),
-            "restore that cluster (docs/guides/operations.md); to start empty, move its backups away, or choose another place for backups",
-        )),
-        None => Ok(()),
-    }
 }
 
 /// Creates the configured data directory as a new cluster with the state of a backup. Writes

@@ -9,7 +9,6 @@
 
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
 use anyhow::{Context, Result};
 use axum::Router;
@@ -19,33 +18,15 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use evermint_console::TlsFiles;
 use evermint_core::port::{LeaderContact, StateView as _};
-use evermint_gateway::RaftStatus;
-use evermint_minter::HttpMinter;
 use evermint_process::exit::advised;
-use evermint_replica::Node;
 use tokio::net::TcpListener;
-use tokio::sync::watch;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::monitor::Monitor;
-use crate::telemetry::metered::Metrics;
 pub use crate::telemetry::metrics::reference;
 
-/// The parts of a replica that this listener uses.
-pub(crate) struct Observed {
-    pub(crate) node: Node,
-    pub(crate) raft: watch::Receiver<RaftStatus>,
-    pub(crate) minter: Arc<HttpMinter>,
-    pub(crate) monitor: Arc<Monitor>,
-    pub(crate) mints: Metrics,
-    pub(crate) gateway: evermint_gateway::Metrics,
-    pub(crate) max_staleness: Duration,
-    /// Cancelled when the replica stops, or has announced that it will.
-    pub(crate) stop: CancellationToken,
-}
-
 /// The replica, as soon as it has started.
-type ObservedSlot = Arc<OnceLock<Observed>>;
+type ObservedSlot = Arc<OnceLock<Arc<Monitor>>>;
 
 /// The running listener. Dropping it closes all its connections, which would otherwise keep the
 /// replica's parts alive.
@@ -126,7 +107,7 @@ impl Admin {
     }
 
     /// Gives the probes, the metrics and the console access to the replica, once it has started.
-    pub(crate) fn observe(&self, replica: Observed, console: evermint_console::Replica) {
+    pub(crate) fn observe(&self, replica: Arc<Monitor>, console: evermint_console::Replica) {
         let is_first = self.replica.set(replica).is_ok() && self.console.set(console).is_ok();
         debug_assert!(is_first, "a replica starts once");
     }
@@ -135,7 +116,7 @@ impl Admin {
 type ObservedReplica = State<ObservedSlot>;
 
 async fn ready(State(replica): ObservedReplica) -> Response {
-    answer(replica.get().map(Observed::serves))
+    answer(replica.get().map(|r| r.serves()))
 }
 
 async fn healthy(State(replica): ObservedReplica) -> Response {
@@ -152,7 +133,7 @@ fn answer(result: Option<Result<(), String>>) -> Response {
 
 async fn metrics(State(replica): ObservedReplica) -> Response {
     // Rendering scans all credentials, so it runs on a thread that may block.
-    let text = tokio::task::spawn_blocking(move || replica.get().map(Observed::metrics));
+    let text = tokio::task::spawn_blocking(move || replica.get().map(|r| r.metrics()));
     match text.await {
         Ok(Some(text)) => (
             [(header::CONTENT_TYPE, evermint_metrics::CONTENT_TYPE)],
@@ -164,7 +145,7 @@ async fn metrics(State(replica): ObservedReplica) -> Response {
     }
 }
 
-impl Observed {
+impl Monitor {
     /// Whether the replica should get requests for tokens. The health service of the API gives the
     /// same answer.
     pub(crate) fn serves(&self) -> Result<(), String> {
@@ -182,7 +163,6 @@ impl Observed {
 
         let is_expired = |(name, left)| name == "api" && left < 0;
         if self
-            .monitor
             .samples()
             .certificates
             .remaining(self.node.wall())
@@ -191,12 +171,13 @@ impl Observed {
             return Err("the certificate of the API has expired".to_owned());
         }
 
+        let max_staleness = self.settings.max_staleness.get();
         match self.node.staleness() {
             None => Err("no contact with a leader yet".to_owned()),
-            Some(staleness) if staleness > self.max_staleness => Err(format!(
+            Some(staleness) if staleness > max_staleness => Err(format!(
                 "no contact with a leader for {} s; max_staleness is {} s",
                 staleness.as_secs(),
-                self.max_staleness.as_secs()
+                max_staleness.as_secs()
             )),
             Some(_) if !self.node.wants_traffic() => {
                 Err("waiting for the voters to change; do not stop another replica yet".to_owned())

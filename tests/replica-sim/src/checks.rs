@@ -175,7 +175,7 @@ impl World {
         let position = state.meta.position;
         let before = std::mem::replace(&mut machine.evidence.state, state.clone());
         machine.evidence.replica = Some(node.identity().0);
-        machine.evidence.voters = node.status_without_disk().voters;
+        machine.evidence.voters = node.status().voters;
         self.checks.digest = self.checks.digest.rotate_left(7) ^ (now() << 16) ^ position.0;
         if machine.evidence.is_clone {
             self.checks.violated_unless_fork_is_excused(
@@ -263,7 +263,7 @@ impl World {
         let Some(durable) = machine.evidence.sampled.replace(node.state()) else {
             return;
         };
-        machine.evidence.voters = node.status_without_disk().voters;
+        machine.evidence.voters = node.status().voters;
         machine.evidence.held.extend(durable.providers.keys());
 
         // A replaced disk is made up for when its old replica has no vote any more.
@@ -276,10 +276,7 @@ impl World {
                 .iter()
                 .any(|machine| machine.evidence.replica == Some(*id))
         };
-        if has_caught_up
-            && node.impairment().is_none()
-            && node.status_without_disk().voters.iter().all(exists)
-        {
+        if has_caught_up && node.impairment().is_none() && node.status().voters.iter().all(exists) {
             self.machines[index].evidence.loss = None;
         }
     }

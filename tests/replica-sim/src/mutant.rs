@@ -210,7 +210,7 @@ impl Proposer for ActorProposer {
             }
             (Command::PassCredential(_), Some(Mutant::WaitingNeverMoves)) => return Err(disabled()),
             (Command::RescheduleConnections(_), Some(Mutant::BatchesEndWithLeader))
-                if self.node.status_without_disk().leader != Some(ReplicaId(1)) =>
+                if self.node.status().leader != Some(ReplicaId(1)) =>
             {
                 return Err(disabled());
             }

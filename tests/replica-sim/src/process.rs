@@ -194,7 +194,7 @@ async fn serve(
             () = shared.terminate.notified() => break,
             () = sleep(Duration::from_millis(200)) => {}
         }
-        if let Some(message) = node.status_without_disk().stopped {
+        if let Some(message) = node.status().stopped {
             // As in `evermint serve`, the running mints get time to deliver their results.
             let is_disk_broken = host.lock().disk.is_broken;
             if is_disk_broken {

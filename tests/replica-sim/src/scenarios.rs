@@ -431,7 +431,7 @@ impl World {
         self.machines.iter().position(|machine| {
             machine
                 .node()
-                .is_some_and(|node| node.status_without_disk().leader == Some(node.identity().0))
+                .is_some_and(|node| node.status().leader == Some(node.identity().0))
         })
     }
 }

@@ -91,7 +91,7 @@ async fn export(args: ExportArgs, client: &ClientArgs) -> Result<()> {
         )));
     }
     let settings = args.replica.settings()?;
-    let keyring = wire::check_key(&settings).await?;
+    let keyring = wire::keyring(&settings).await?;
     let (state, _) = Located::find(&settings, Some(&args.backup))
         .await?
         .read(&keyring)

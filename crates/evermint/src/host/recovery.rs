@@ -139,7 +139,7 @@ pub(crate) async fn restore(args: RestoreArgs, out: OutputFormat) -> Result<()> 
 
 /// Reads a backup as a restore would, and says what it contains.
 async fn verify(settings: &Settings, backup: &Located, out: OutputFormat) -> Result<()> {
-    let keyring = wire::check_key(settings).await?;
+    let keyring = wire::keyring(settings).await?;
     let (state, _) = backup.read(&keyring).await?;
 
     let written_at = state.date(state.meta.clock).0;

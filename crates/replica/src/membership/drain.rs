@@ -29,8 +29,7 @@ const DRAIN_TIME: Duration = Duration::from_secs(60);
 /// Interval between checks of the state.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Stops new tickets for `replica`, and waits until it has settled its open ones or is lost. Below
-/// feature level 3 it still gets tickets, so this waits for a moment in which it has none.
+/// Stops new tickets for `replica`, and waits until it has settled its open ones or is lost.
 ///
 /// # Errors
 /// [`Error::StillMints`] if that takes too long, [`Error::Propose`] if no leader answers.

@@ -19,7 +19,6 @@ use evermint_protocol::voters::majority;
 
 use crate::error::{Error, replica_list};
 use crate::membership::survey::{Findings, PeerHistory};
-use crate::raft::LogId;
 
 /// The peers whose history conflicts with this replica's.
 pub(crate) fn opponents(findings: &Findings) -> BTreeSet<ReplicaId> {
@@ -27,14 +26,13 @@ pub(crate) fn opponents(findings: &Findings) -> BTreeSet<ReplicaId> {
     conflicting.map(|(id, _)| *id).collect()
 }
 
-/// Checks whether a replica with this `state`, these `voters` and this `committed` entry may go on.
+/// Checks whether a replica with this `state` and these `voters` may go on.
 ///
 /// # Errors
 /// [`Error::Forked`] if it is not on the side of the majority.
 pub(crate) fn check(
     state: &State,
     voters: &BTreeSet<ReplicaId>,
-    committed: Option<LogId>,
     findings: &Findings,
 ) -> Result<(), Error> {
     let opponents = opponents(findings);
@@ -61,7 +59,7 @@ pub(crate) fn check(
         None => Ok(()),
         Some((_, peer)) => Err(Error::Forked {
             others: replica_list(opponents.iter().copied()),
-            comparison: compare(&History::from_state(state), committed, peer),
+            comparison: compare(&History::from_state(state), peer),
         }),
     }
 }
@@ -71,11 +69,10 @@ pub(crate) fn check(
 pub(crate) fn led_without(
     strangers: &BTreeSet<ReplicaId>,
     state: &State,
-    committed: Option<LogId>,
     findings: &Findings,
 ) -> Error {
     let comparison = match strangers.iter().find_map(|id| findings.histories.get(id)) {
-        Some(peer) => compare(&History::from_state(state), committed, peer),
+        Some(peer) => compare(&History::from_state(state), peer),
         None => "This replica continued from a copy that was made before the others joined, and \
                  cannot reach them to compare the changes"
             .to_owned(),
@@ -88,19 +85,9 @@ pub(crate) fn led_without(
 }
 
 /// Says which copy is newer, and how much each side has that the other lacks.
-fn compare(own: &History, committed: Option<LogId>, peer: &PeerHistory) -> String {
+fn compare(own: &History, peer: &PeerHistory) -> String {
     let Some(fork) = own.fork_from(&peer.history) else {
-        // Below feature level 5, the states do not record who wrote them.
-        let end = |id: Option<LogId>| {
-            id.map_or("its start".to_owned(), |id| {
-                format!("entry {} of term {}", id.index, id.leader_id.term)
-            })
-        };
-        return format!(
-            "The log of this replica ends at {}, and that of the others at {}; the side that was not restored has the newer copy",
-            end(committed),
-            end(peer.committed),
-        );
+        return "The side that was not restored has the newer copy".to_owned();
     };
 
     let verdict = if fork.is_original {
@@ -141,7 +128,7 @@ mod tests {
             };
             findings.histories.insert(id, peer);
         }
-        check(&state, &ids(own_voters), None, &findings).is_err()
+        check(&state, &ids(own_voters), &findings).is_err()
     }
 
     #[test]

@@ -41,21 +41,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// # Errors
 /// [`Error::WrongKek`] if this replica cannot decrypt the cluster's data keys; [`Error::Config`] if
 /// the cluster refuses it.
-pub(crate) async fn join_or_bootstrap(
-    config: &Config,
-    peers: &PeerClients,
-    security: &Security,
-    identity: &DiskIdentity,
-    peer_address: &str,
-) -> Result<Member, Error> {
-    let joiner = Joiner {
-        config,
-        peers,
-        security,
-        identity,
-        peer_address,
-    };
-
+pub(crate) async fn join_or_bootstrap(joiner: Joiner<'_>) -> Result<Member, Error> {
+    let (config, peers) = (joiner.config, joiner.peers);
+    let (identity, peer_address) = (joiner.identity, joiner.peer_address);
     let others: BTreeSet<&String> = config.peers.iter().filter(|p| *p != peer_address).collect();
     let mut last_logged = String::new();
     loop {
@@ -68,7 +56,7 @@ pub(crate) async fn join_or_bootstrap(
             match answer {
                 Ok(answer) if answer.replica != 0 => {
                     let me = identity.installation;
-                    own_address::check_join(peers, &answer.cluster, me, peer_address).await?;
+                    own_address::check_new(peers, Some(&answer.cluster), me, peer_address).await?;
                     match joiner.join(peer, &answer.challenge).await {
                         Ok(member) => return Ok(member),
                         Err(JoinError::Permanent(error)) => return Err(error),
@@ -94,7 +82,7 @@ pub(crate) async fn join_or_bootstrap(
 
         // The only peer that runs may be the one whose address this replica has copied.
         if config.peers.iter().any(|peer| peer == peer_address) {
-            own_address::check_waiting(peers, identity.installation, peer_address).await?;
+            own_address::check_new(peers, None, identity.installation, peer_address).await?;
         }
 
         // Log the reasons to wait only when they change.
@@ -152,22 +140,19 @@ impl From<String> for JoinError {
 }
 
 /// A replica that wants to join a cluster.
-struct Joiner<'a> {
-    config: &'a Config,
-    peers: &'a PeerClients,
-    security: &'a Security,
-    identity: &'a DiskIdentity,
-    peer_address: &'a str,
+pub(crate) struct Joiner<'a> {
+    pub(crate) config: &'a Config,
+    pub(crate) peers: &'a PeerClients,
+    pub(crate) identity: &'a DiskIdentity,
+    pub(crate) peer_address: &'a str,
 }
 
 impl Joiner<'_> {
     /// Number of replicas that start a cluster together. A replica with a join token never starts
     /// one.
     fn expect(&self) -> Option<usize> {
-        let has_join_token = self
-            .security
-            .built_in()
-            .is_some_and(|b| b.join_token.is_some());
+        let built_in = self.peers.security().built_in();
+        let has_join_token = built_in.is_some_and(|b| b.join_token.is_some());
         self.config.expect().filter(|_| !has_join_token)
     }
 
@@ -182,7 +167,7 @@ impl Joiner<'_> {
             ..wire::JoinRequest::default()
         };
 
-        if let Security::BuiltIn(built_in) = self.security {
+        if let Security::BuiltIn(built_in) = self.peers.security() {
             let join_token = built_in.join_token.as_ref().ok_or_else(|| {
                 let needed = Refusal::JoinTokenNeeded;
                 permanent(format!("{peer} is in a cluster: {needed}"))
@@ -212,7 +197,7 @@ impl Joiner<'_> {
                 given: self.config.keyring.kek_names(),
             }));
         }
-        if let Security::BuiltIn(built_in) = self.security {
+        if let Security::BuiltIn(built_in) = self.peers.security() {
             built_in.store_join_response(&answer)?;
         }
 

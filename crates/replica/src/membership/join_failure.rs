@@ -5,9 +5,6 @@ use evermint_tls::ConnectFailure;
 use crate::network::peers::{PeerClients, PeerError};
 use crate::network::security::Security;
 
-/// The default ports of a replica's other listeners, as the end of an address.
-const OTHER_PORTS: [&str; 2] = [":7443", ":7445"];
-
 /// Describes a failed `Hello` to `peer`. It has a remedy only if the cause is known.
 pub(super) async fn describe(peers: &PeerClients, peer: &str, error: &PeerError) -> String {
     let failure = peers.diagnose(peer, error).await;
@@ -18,53 +15,50 @@ pub(super) async fn describe(peers: &PeerClients, peer: &str, error: &PeerError)
         Some(failure) => &failure.to_string(),
         None => &error.to_string(),
     };
-    match remedy(peer, failure.as_ref(), is_built_in) {
+    match remedy(failure.as_ref(), is_built_in) {
         Some(remedy) => format!("{peer} does not answer yet: {cause} ({remedy})"),
         None => format!("{peer} does not answer yet: {cause}"),
     }
 }
 
-fn remedy(peer: &str, failure: Option<&ConnectFailure>, is_built_in: bool) -> Option<&'static str> {
+fn remedy(failure: Option<&ConnectFailure>, is_built_in: bool) -> Option<&'static str> {
     use ConnectFailure as Failure;
 
-    Some(match failure {
-        Some(Failure::Lookup(_)) => "correct the name in peers, or add it to this host's DNS",
-        Some(Failure::Unreachable | Failure::Silent) => {
+    Some(match failure? {
+        Failure::Lookup(_) => "correct the name in peers, or add it to this host's DNS",
+        Failure::Unreachable | Failure::Silent => {
             "check that its host runs, and that no firewall blocks this port"
         }
-        _ if OTHER_PORTS.iter().any(|port| peer.ends_with(port)) => {
-            "peers needs the port of its peer.listen, by default 7444"
-        }
-        Some(Failure::Refused) => {
+        Failure::Refused => {
             "start that replica; if it runs, its peer.listen has to have this port, and an address \
              that other hosts reach"
         }
-        Some(Failure::NoTls | Failure::NeedsTls) => {
+        Failure::NoTls | Failure::NeedsTls => {
             "give all replicas the same insecure_loopback and peer.tls_* settings"
         }
-        Some(Failure::OldTls | Failure::NoHttp2) => "this is no replica: correct the port in peers",
-        Some(Failure::UnknownCa) if is_built_in => {
+        Failure::OldTls | Failure::NoHttp2 => "this is no replica: correct the port in peers",
+        Failure::UnknownCa if is_built_in => {
             "the join token is from another cluster, or from before a restore: create a new one \
              with `evermint cluster join-token --out FILE`"
         }
-        Some(Failure::Expired(_) | Failure::NotYetValid(_)) if is_built_in => {
+        Failure::Expired(_) | Failure::NotYetValid(_) if is_built_in => {
             "the clocks of the two hosts differ: run NTP on both"
         }
-        Some(Failure::UnknownCa) => "add the CA of its certificate to peer.tls_ca of this replica",
-        Some(Failure::Expired(_)) => "renew its peer.tls_cert, or correct this host's clock",
-        Some(Failure::NotYetValid(_)) => "correct this host's clock, or wait until then",
-        Some(Failure::WrongName) => {
+        Failure::UnknownCa => "add the CA of its certificate to peer.tls_ca of this replica",
+        Failure::Expired(_) => "renew its peer.tls_cert, or correct this host's clock",
+        Failure::NotYetValid(_) => "correct this host's clock, or wait until then",
+        Failure::WrongName => {
             "its peer.tls_cert needs this host name, or that in peer.tls_name if you set one"
         }
-        Some(Failure::NotForServers) => "its peer.tls_cert needs serverAuth and clientAuth",
-        Some(Failure::ClientUntrusted) => {
+        Failure::NotForServers => "its peer.tls_cert needs serverAuth and clientAuth",
+        Failure::ClientUntrusted => {
             "this replica needs a peer.tls_cert for clientAuth from a CA in that replica's \
              peer.tls_ca"
         }
-        Some(Failure::ClientExpired) => {
+        Failure::ClientExpired => {
             "renew peer.tls_cert of this replica, or correct that host's clock"
         }
-        Some(Failure::Declined) | None => return None,
+        Failure::Declined => return None,
     })
 }
 
@@ -73,17 +67,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_remedy_depends_on_the_port_and_the_kind_of_certificates() {
-        let unknown_ca = |peer, is_built_in| {
-            remedy(peer, Some(&ConnectFailure::UnknownCa), is_built_in).unwrap()
-        };
-        assert!(unknown_ca("a:7444", true).contains("join-token"));
-        assert!(unknown_ca("a:7444", false).contains("peer.tls_ca"));
-        assert!(unknown_ca("a:7443", true).contains("7444"));
+    fn the_remedy_depends_on_the_kind_of_certificates() {
+        let unknown_ca =
+            |is_built_in| remedy(Some(&ConnectFailure::UnknownCa), is_built_in).unwrap();
+        assert!(unknown_ca(true).contains("join-token"));
+        assert!(unknown_ca(false).contains("peer.tls_ca"));
     }
 
     #[test]
     fn an_unknown_cause_has_no_remedy() {
-        assert_eq!(remedy("a:7444", None, true), None);
+        assert_eq!(remedy(None, true), None);
     }
 }

@@ -23,7 +23,7 @@ use openraft::async_runtime::WatchReceiver as _;
 
 use crate::error::Error;
 use crate::local::Local;
-use crate::raft::{Metrics, Peer, StoredMembership};
+use crate::raft::{Metrics, Peer, StoredMembership, instance};
 
 /// Number of log entries that a replica may be behind and still count as caught up.
 const LAG_MAX: u64 = 100;
@@ -169,13 +169,7 @@ pub(crate) fn may_remove(local: &Local, replica: ReplicaId) -> Result<(), Error>
 
 /// Refuses voters that have no majority now.
 pub(crate) fn may_choose(local: &Local, chosen: &BTreeSet<ReplicaId>) -> Result<(), Error> {
-    let voters = voters(
-        &local
-            .raft
-            .server_metrics()
-            .borrow_watched()
-            .membership_config,
-    );
+    let voters = voters(&instance::membership(&local.raft));
     let members = local.health();
     let checked = check_choice(chosen, &voters, &members);
     checked.map_err(|missing| Error::VotersMissing(problems(&missing, &members)))

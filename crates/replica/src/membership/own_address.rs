@@ -12,35 +12,19 @@ use crate::error::Error;
 use crate::membership::survey::Survey;
 use crate::network::peers::PeerClients;
 
-/// Checks the address of a new replica that is about to join `cluster`.
+/// Checks the address of a new replica that is about to join `cluster`, or has found none.
 ///
 /// # Errors
-/// [`Error::Config`] if a member responds there.
-pub(crate) async fn check_join(
+/// [`Error::Config`] if a member responds there: one of `cluster`, or else of any.
+pub(crate) async fn check_new(
     peers: &PeerClients,
-    cluster: &[u8],
-    me: InstallationId,
-    address: &str,
-) -> Result<(), Error> {
-    let hello = peers.hello(address).await.ok();
-    match hello.and_then(|hello| other_member(&hello, cluster, me)) {
-        Some(other) => Err(taken("this new replica", address, other)),
-        None => Ok(()),
-    }
-}
-
-/// Checks the address of a new replica that has found no cluster at the other peers.
-///
-/// # Errors
-/// [`Error::Config`] if a member of any cluster responds there.
-pub(crate) async fn check_waiting(
-    peers: &PeerClients,
+    cluster: Option<&[u8]>,
     me: InstallationId,
     address: &str,
 ) -> Result<(), Error> {
     let hello = peers.hello(address).await.ok();
     let member = hello.filter(|hello| hello.replica != 0);
-    match member.and_then(|hello| other_member(&hello, &hello.cluster, me)) {
+    match member.and_then(|hello| other_member(&hello, cluster.unwrap_or(&hello.cluster), me)) {
         Some(other) => Err(taken("this new replica", address, other)),
         None => Ok(()),
     }

@@ -15,11 +15,11 @@ use evermint_core::id::ReplicaId;
 use evermint_core::time::MonoMs;
 use evermint_protocol::progress::{Follower, Impairment, PROBE_INTERVAL, STALL, successor};
 use evermint_protocol::voters::majority;
+use evermint_runtime::lock;
 use tokio::time::sleep;
 
 use crate::local::Local;
 use crate::membership::members;
-use crate::mutex::lock;
 use crate::raft::instance::membership;
 use crate::raft::leadership;
 use crate::storage::probe;

@@ -11,10 +11,9 @@ use evermint_core::audit::{Origin, RefusedCalls};
 use evermint_core::id::ReplicaId;
 use evermint_core::time::UnixMs;
 use evermint_protocol::denied_calls::DeniedCallGroups;
+use evermint_runtime::lock;
 use tokio::sync::Notify;
 use tonic::{Code, Status};
-
-use crate::mutex::lock;
 
 /// The refused method in the audit trail.
 const METHOD: &str = "/replica.v1.Admission/Join";

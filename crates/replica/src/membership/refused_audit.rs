@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use evermint_core::audit::REFUSED_MAX;
 use evermint_core::command::{Command, RecordDeniedCalls};
+use evermint_runtime::lock;
 
 use crate::local::Local;
-use crate::mutex::lock;
 use crate::raft::propose;
 
 /// Minimum pause between two records.

@@ -72,7 +72,7 @@ pub(crate) async fn before_start(
         }
     }
 
-    fork::check(state, voters, survey.trust.log.committed(), &findings)?;
+    fork::check(state, voters, &findings)?;
     survey.trust.set_forked(fork::opponents(&findings));
     learn_committed(survey.trust, &findings);
 
@@ -143,11 +143,11 @@ async fn watch_histories(local: &Local, succession: &Succession, configured: &[S
         }
 
         let voters = members::voters(&membership(&local.raft));
-        if let Err(error) = fork::check(&state, &voters, local.trust.log.committed(), &findings) {
+        if let Err(error) = fork::check(&state, &voters, &findings) {
             return error;
         }
         if !strangers.is_empty() && local.leads() {
-            return fork::led_without(&strangers, &state, local.trust.log.committed(), &findings);
+            return fork::led_without(&strangers, &state, &findings);
         }
         ignore_opponents(local, &findings);
 

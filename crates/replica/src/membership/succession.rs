@@ -13,9 +13,9 @@ use std::time::Duration;
 use evermint_core::apply::is_restarted;
 use evermint_core::time::{MonoMs, millis};
 use evermint_proto::replica::v1::Standing;
+use evermint_runtime::lock;
 
 use crate::error::Error;
-use crate::mutex::lock;
 use crate::storage::disk::DataDir;
 use crate::storage::durable::write_file;
 use crate::storage::format::STOPPED;

@@ -191,21 +191,14 @@ impl<'a> Survey<'a> {
             .client(replica, address, TrafficClass::Bulk)
             .ok()?;
 
-        let mut peer = match timeout(self.timeout, client.get_history(request))
-            .await
-            .ok()?
-        {
-            Ok(response) => {
-                let response = response.into_inner();
-                PeerHistory {
-                    committed: response.committed.map(from_wire),
-                    history: decode(&response.history).ok()?,
-                    voters: response.voters.into_iter().map(ReplicaId).collect(),
-                    conflicts: response.conflicts,
-                    our_address: response.caller_address,
-                }
-            }
-            Err(_) => return None,
+        let response = timeout(self.timeout, client.get_history(request)).await;
+        let response = response.ok()?.ok()?.into_inner();
+        let mut peer = PeerHistory {
+            committed: response.committed.map(from_wire),
+            history: decode(&response.history).ok()?,
+            voters: response.voters.into_iter().map(ReplicaId).collect(),
+            conflicts: response.conflicts,
+            our_address: response.caller_address,
         };
 
         // Only the side with the longer log can look up the other's newest entry, so both sides

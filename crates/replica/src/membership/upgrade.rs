@@ -8,17 +8,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use evermint_core::command::{Command, Proposal, RaiseFeatureLevel};
-use evermint_core::id::RequestId;
+use evermint_core::command::{Command, RaiseFeatureLevel};
 use evermint_core::state::State;
 use evermint_core::version::LEVEL_MIN;
 use evermint_protocol::membership::{can_rise_to_min, next_feature_level};
-use uuid::Uuid;
 
 use crate::error::Error;
 use crate::local::Local;
 use crate::membership::members;
-use crate::raft::propose;
+use crate::raft::{own_proposal, propose};
 
 /// Interval between checks.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -78,11 +76,7 @@ async fn raise(local: &Local) -> Result<(), String> {
         return Ok(());
     };
 
-    let proposal = Proposal {
-        request: RequestId(Uuid::new_v4().as_u128()),
-        by: None,
-        command: Command::RaiseFeatureLevel(RaiseFeatureLevel { level }),
-    };
+    let proposal = own_proposal(Command::RaiseFeatureLevel(RaiseFeatureLevel { level }));
     let raised = local.batcher.submit_unless_joined(proposal, &state).await;
     raised.map_err(|e| e.to_string())?;
     tracing::info!(level, "raised the feature level of the cluster");

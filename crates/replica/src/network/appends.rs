@@ -25,7 +25,7 @@ use tonic::{Status, Streaming};
 
 use crate::network::leases::LeaseBook;
 use crate::network::peer_status::PeerStatus;
-use crate::network::peers::PeerClient;
+use crate::network::peers::{PeerClient, PeerClients};
 use crate::raft::stored::{
     UnreadableBytes, entry, from_wire, payload_bytes, to_wire, vote_from_wire, vote_to_wire,
 };
@@ -58,17 +58,30 @@ type Sent = Result<(Range, Duration), Status>;
 /// Raft's metrics, once it runs.
 pub(crate) type Progress = Arc<OnceLock<WatchReceiverOf<TypeConfig, Metrics>>>;
 
-/// The leader's side of the appends to one peer.
+/// What Raft's connections to peers share.
 #[derive(Clone)]
-pub(crate) struct AppendLink {
-    pub(crate) to: ReplicaId,
+pub(crate) struct Network {
+    pub(crate) peers: PeerClients,
     pub(crate) peer_status: Arc<PeerStatus>,
     pub(crate) leases: Arc<LeaseBook>,
     pub(crate) disk: DiskActivity,
     pub(crate) views: Arc<Views>,
     pub(crate) progress: Progress,
-    /// A leader stops sending once a write to its disk has been pending for this long.
+    /// Time after which a leader whose disk does not answer stops sending, so that another replica
+    /// is elected.
     pub(crate) disk_timeout: Duration,
+    /// Delay between two tries to reach a peer: short, so that a restarted replica is reached by
+    /// its leader before it stands for election.
+    pub(crate) retry: Duration,
+    /// How long a snapshot may make no progress.
+    pub(crate) snapshot_deadline: Duration,
+}
+
+/// The leader's side of the appends to one peer.
+#[derive(Clone)]
+pub(crate) struct AppendLink {
+    pub(crate) to: ReplicaId,
+    pub(crate) network: Network,
 }
 
 /// An open stream, on which nothing was sent yet.
@@ -84,7 +97,7 @@ impl AppendLink {
     /// # Errors
     /// `UNAVAILABLE` while this replica's disk does not answer, so that another replica is elected.
     pub(crate) fn encode(&self, request: &Append) -> Result<wire::AppendRequest, Status> {
-        if self.disk.stalled() > self.disk_timeout {
+        if self.network.disk.stalled() > self.network.disk_timeout {
             return Err(Status::unavailable("the leader's disk does not answer"));
         }
 
@@ -93,12 +106,12 @@ impl AppendLink {
             payload: payload_bytes(entry),
         });
         Ok(wire::AppendRequest {
-            envelope: self.peer_status.envelope(self.to),
+            envelope: self.network.peer_status.envelope(self.to),
             vote: Some(vote_to_wire(request.vote)),
             previous: request.prev_log_id.map(to_wire),
             committed: request.leader_commit.map(to_wire),
             entries: entries.collect(),
-            lease: self.leases.lease(self.to),
+            lease: self.network.leases.lease(self.to),
             acknowledged: self.acknowledged(&request.vote).map(to_wire),
             history: bytes::Bytes::new(),
         })
@@ -106,7 +119,7 @@ impl AppendLink {
 
     /// The newest entry that the peer has acknowledged to the leader with `vote`.
     fn acknowledged(&self, vote: &Vote) -> Option<LogId> {
-        let metrics = self.progress.get()?.borrow_watched();
+        let metrics = self.network.progress.get()?.borrow_watched();
         let matched = metrics.replication.as_ref()?.get(&self.to.0)?;
         matched.filter(|_| metrics.vote == *vote)
     }
@@ -117,7 +130,7 @@ impl AppendLink {
         response: wire::AppendResponse,
         (previous, last): Range,
     ) -> Result<AppendResult<TypeConfig>, Status> {
-        self.leases.answered(self.to, response.receipt);
+        self.network.leases.answered(self.to, response.receipt);
         match response.result {
             Some(Appended::Stored(_)) => Ok(Ok(last)),
             Some(Appended::Partly(partly)) => Ok(Ok(partly.last.map(from_wire))),
@@ -190,7 +203,7 @@ async fn send_all(
         // A stream goes to one process, so one comparison of the histories is enough.
         if is_first {
             is_first = false;
-            message.history = encode(&History::from_state(&link.views.state())).into();
+            message.history = encode(&History::from_state(&link.network.views.state())).into();
         }
 
         let range = (append.prev_log_id, append.last_log_id());

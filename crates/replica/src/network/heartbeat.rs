@@ -19,13 +19,13 @@ use evermint_core::version::FEATURE_LEVEL;
 use evermint_proto::replica::v1 as wire;
 use evermint_proto::replica::v1::heartbeat_response::Result as HeartbeatResult;
 use evermint_protocol::progress::{Impairment, may_own_shards};
+use evermint_runtime::lock;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use crate::error::Error;
 use crate::local::{Local, raise};
 use crate::membership::{members, progress, rejoin};
-use crate::mutex::lock;
 use crate::network::peer_status::{
     BackupStatus, HeartbeatReport, VERSION, health_from_wire, health_to_wire, impairment_from_wire,
     impairment_to_wire, names, version_from_wire,
@@ -108,11 +108,12 @@ pub(crate) async fn send_status(local: &Local) -> Result<(), PeerError> {
     if leader == local.me.replica {
         *lock(&local.reported) = local.clock.boot();
         local.peer_status.set_report(leader, local.report());
-        let eligible = is_eligible(local, leader, local.draining.load(Ordering::Relaxed));
-        let now = local.clock.mono();
-        local
-            .leader_tasks
-            .heartbeat(leader, local.session, eligible, now);
+        note_heartbeat(
+            local,
+            leader,
+            local.session,
+            local.draining.load(Ordering::Relaxed),
+        );
         return Ok(());
     }
 
@@ -234,7 +235,6 @@ fn result(local: &Local, from: ReplicaId, request: &wire::HeartbeatRequest) -> H
         return HeartbeatResult::NotMember(wire::Empty {});
     }
 
-    let now = local.clock.mono();
     local.leases.heartbeat(from);
 
     // A replica that is being removed still gets a response, but has no influence.
@@ -263,8 +263,7 @@ fn result(local: &Local, from: ReplicaId, request: &wire::HeartbeatRequest) -> H
 
         raise(&local.erase_up_to, Position(request.erase_up_to));
         local.peer_status.set_report(from, report);
-        let eligible = is_eligible(local, from, request.draining);
-        local.leader_tasks.heartbeat(from, session, eligible, now);
+        note_heartbeat(local, from, session, request.draining);
     }
 
     HeartbeatResult::LeaderStatus(wire::LeaderStatus {
@@ -313,6 +312,13 @@ fn stop_diverged(local: &Local) {
         tracing::error!(replica = %local.me.replica, "{}", Error::Differs);
     }
     local.stop(&Error::Differs);
+}
+
+/// Passes a heartbeat to the leader's state machine.
+fn note_heartbeat(local: &Local, from: ReplicaId, session: SessionId, draining: bool) {
+    let eligible = is_eligible(local, from, draining);
+    lock(&local.leader_machine).heartbeat(from, session, eligible, local.clock.mono());
+    local.heartbeats.notify_one();
 }
 
 /// Whether a replica may own shards: it votes or has caught up, makes progress, and is not about to

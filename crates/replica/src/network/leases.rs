@@ -17,9 +17,9 @@ use evermint_core::time::{MonoMs, millis};
 use evermint_proto::replica::v1 as wire;
 use evermint_protocol::leases::Leases;
 use evermint_protocol::reader::RECENT;
+use evermint_runtime::lock;
 use tokio::sync::watch;
 
-use crate::mutex::lock;
 use crate::storage::view::Views;
 use crate::time::clock::SharedClock;
 

@@ -17,10 +17,11 @@ use evermint_core::time::{CalendarMs, MonoMs, millis};
 use evermint_proto::replica::v1 as wire;
 use evermint_protocol::clock::{PeerWall, ROUND_TRIP_MAX};
 use evermint_protocol::progress::Impairment;
+use evermint_protocol::status::MemberStatus;
 use evermint_protocol::voters::{RegisteredReplicas, VoterHealth};
+use evermint_runtime::lock;
 
 use crate::config::RaftTiming;
-use crate::mutex::lock;
 use crate::storage::identity::Member;
 use crate::storage::view::Views;
 use crate::time::clock::SharedClock;
@@ -117,31 +118,6 @@ impl BackupStatus {
             problem: backups.problem.chars().take(PROBLEM_MAX).collect(),
         }
     }
-}
-
-/// The content of a replica's newest heartbeat.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ReplicaStatus {
-    /// Changes with each start of its process.
-    pub session: SessionId,
-    /// Time since its last heartbeat to the leader.
-    pub age: Duration,
-    /// The newest position that it had applied then.
-    pub applied: Position,
-    /// Its log contains nothing up to this position.
-    pub purged: Position,
-    /// The names of its key-encryption keys; first the one that is to encrypt all data keys.
-    pub keks: Vec<String>,
-    /// The difference between its wall clock and real time in milliseconds.
-    pub ahead_ms: i64,
-    /// The version of its program; empty if unknown.
-    pub version: String,
-    /// The newest feature level that its program supports.
-    pub feature_level: u32,
-    /// Its scheduled backups.
-    pub backups: BackupStatus,
-    /// Why it makes no progress.
-    pub impairment: Option<Impairment>,
 }
 
 impl PeerStatus {
@@ -332,23 +308,26 @@ impl PeerStatus {
         &self,
         date: CalendarMs,
         is_member: impl Fn(ReplicaId) -> bool,
-    ) -> BTreeMap<ReplicaId, ReplicaStatus> {
+    ) -> BTreeMap<ReplicaId, MemberStatus> {
         let now = self.clock.boot();
         lock(&self.reports).retain(|replica, _| is_member(*replica));
-        self.each(|report| ReplicaStatus {
-            session: report.session,
-            age: now.since(report.at),
-            applied: report.applied,
-            purged: report.purged,
-            keks: report.keks.clone(),
-            ahead_ms: (report.wall + now.since(report.at))
-                .0
-                .cast_signed()
-                .saturating_sub(date.0.cast_signed()),
-            version: report.version.clone(),
-            feature_level: report.feature_level,
-            backups: report.backups.clone(),
-            impairment: report.impairment,
+        self.each(|report| {
+            let age = now.since(report.at);
+            let wall_ms = (report.wall + age).0.cast_signed();
+            MemberStatus {
+                session: Some(report.session),
+                last_contact: Some(age),
+                applied: Some(report.applied),
+                purged: Some(report.purged),
+                keks: report.keks.clone(),
+                clock_ahead_ms: Some(wall_ms.saturating_sub(date.0.cast_signed())),
+                version: report.version.clone(),
+                feature_level: report.feature_level,
+                last_backup: report.backups.newest,
+                backup_problem: report.backups.problem.clone(),
+                impairment: report.impairment,
+                ..MemberStatus::default()
+            }
         })
     }
 
@@ -494,13 +473,13 @@ mod tests {
         let known = follower.members(CalendarMs(7_000_000), |_| true);
         assert_eq!(known.len(), 2, "the leader did not name the third");
         let second = &known[&ReplicaId(2)];
-        assert_eq!(second.age.as_secs() / 10, 3);
+        assert_eq!(second.last_contact.unwrap().as_secs() / 10, 3);
         assert_eq!(second.impairment, Some(Impairment::DiskHangs));
-        assert_eq!(second.ahead_ms / 10_000, 3);
-        assert_eq!(
-            (second.purged, &second.backups),
-            (Position(30), &report(0).backups)
-        );
+        assert_eq!(second.clock_ahead_ms.unwrap() / 10_000, 3);
+        assert_eq!(second.purged, Some(Position(30)));
+        let backups = report(0).backups;
+        assert_eq!(second.last_backup, backups.newest);
+        assert_eq!(second.backup_problem, backups.problem);
         let members = follower.members(CalendarMs(7_000_000), |id| id == ReplicaId(1));
         assert_eq!(members.len(), 1);
     }

@@ -9,6 +9,7 @@ use evermint_net::dns;
 use evermint_proto::replica::v1::HelloResponse;
 use evermint_proto::replica::v1::admission_client::AdmissionClient;
 use evermint_proto::replica::v1::replica_client::ReplicaClient;
+use evermint_runtime::lock;
 use evermint_seal::Keyring;
 use evermint_tls::{ClientConfigs, ConnectFailure, Connector};
 use rustls::pki_types::ServerName;
@@ -16,7 +17,6 @@ use tokio::runtime::Handle;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint};
 
-use crate::mutex::lock;
 use crate::network::security::{self, CertificateNames, InvalidHost, ProofSigner, Security};
 use crate::network::transport;
 use crate::storage::identity::Member;

@@ -5,7 +5,6 @@
 //! the peer's wall clock, from which a leader computes the cluster time.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use evermint_core::encoding::encode;
 use evermint_core::id::ReplicaId;
@@ -26,36 +25,13 @@ use tokio::sync::Notify;
 use tokio::time::timeout;
 use tonic::{Code, Status};
 
-use crate::network::appends::{self, APPEND_DEADLINE, AppendLink, Progress};
-use crate::network::leases::LeaseBook;
-use crate::network::peer_status::PeerStatus;
-use crate::network::peers::{PeerClient, PeerClients, TrafficClass};
+use crate::network::appends::{self, APPEND_DEADLINE, AppendLink, Network};
+use crate::network::peers::{PeerClient, TrafficClass};
 use crate::raft::stored::{Members, from_wire, to_wire, vote_from_wire, vote_to_wire};
 use crate::raft::{Peer, Snapshot, TypeConfig, Vote};
-use crate::storage::activity::DiskActivity;
 use crate::storage::snapshot::{self, SnapshotData};
-use crate::storage::view::Views;
 
 type RpcError = RPCError<TypeConfig>;
-
-/// Creates the connections to peers for Raft.
-#[derive(Clone)]
-pub(crate) struct Network {
-    pub(crate) peers: PeerClients,
-    pub(crate) peer_status: Arc<PeerStatus>,
-    pub(crate) leases: Arc<LeaseBook>,
-    pub(crate) disk: DiskActivity,
-    pub(crate) views: Arc<Views>,
-    pub(crate) progress: Progress,
-    /// Time after which a leader whose disk does not answer stops sending, so that another replica
-    /// is elected.
-    pub(crate) disk_timeout: Duration,
-    /// Delay between two tries to reach a peer: short, so that a restarted replica is reached by
-    /// its leader before it stands for election.
-    pub(crate) retry: Duration,
-    /// How long a snapshot may make no progress.
-    pub(crate) snapshot_deadline: Duration,
-}
 
 impl RaftNetworkFactory<TypeConfig> for Network {
     type Network = PeerLink;
@@ -99,12 +75,7 @@ impl PeerLink {
     fn appends(&self) -> AppendLink {
         AppendLink {
             to: self.to,
-            peer_status: self.network.peer_status.clone(),
-            leases: self.network.leases.clone(),
-            disk: self.network.disk.clone(),
-            views: self.network.views.clone(),
-            progress: self.network.progress.clone(),
-            disk_timeout: self.network.disk_timeout,
+            network: self.network.clone(),
         }
     }
 

@@ -13,6 +13,7 @@ use evermint_core::failover::owner_of;
 use evermint_core::id::{CredentialId, ReplicaId};
 use evermint_core::port::WaitExplainer;
 use evermint_proto::replica::v1 as wire;
+use evermint_runtime::lock;
 use futures::future::join_all;
 use futures::stream::{self, BoxStream, StreamExt as _};
 use tokio::sync::broadcast::error::RecvError;
@@ -20,7 +21,6 @@ use tokio::sync::{Notify, broadcast};
 use tokio::time::{sleep, timeout};
 
 use crate::local::Local;
-use crate::mutex::lock;
 
 /// Announcements are collected for this long between two rounds of messages.
 const SEND_INTERVAL: Duration = Duration::from_millis(100);

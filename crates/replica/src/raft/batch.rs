@@ -9,9 +9,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use evermint_core::command::{Answer, Batch, Command, Proposal};
-use evermint_core::id::{ReplicaId, RequestId};
+use evermint_core::id::ReplicaId;
 use evermint_core::state::State;
-use evermint_runtime::catch_panic;
+use evermint_runtime::{catch_panic, lock};
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::errors::ClientWriteError;
@@ -19,13 +19,11 @@ use openraft::impls::ProgressResponder;
 use openraft::raft::ClientWriteResult;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, timeout_at};
-use uuid::Uuid;
 
 use crate::error::replica_list;
-use crate::mutex::lock;
-use crate::raft::TypeConfig;
 use crate::raft::instance::Raft;
 use crate::raft::stored::EncodedBatch;
+use crate::raft::{TypeConfig, own_proposal};
 use crate::storage::view::Views;
 use crate::time::stamp::Stamper;
 
@@ -249,12 +247,7 @@ async fn gather(
         // The jump is recorded in the same entry, so that no command is applied at the new time
         // before it.
         if let Some(command) = stamper.jump_before(at) {
-            let jump = Proposal {
-                request: RequestId(Uuid::new_v4().as_u128()),
-                by: None,
-                command,
-            };
-            proposals.insert(0, jump);
+            proposals.insert(0, own_proposal(command));
             answers.insert(0, oneshot::channel().0);
         }
 

@@ -11,6 +11,7 @@ use evermint_core::command::{Command, ExpireTicket};
 use evermint_core::state::State;
 use evermint_failpoint::{Defect, Point, has_defect, reach};
 use evermint_protocol::leader::Leader;
+use evermint_runtime::lock;
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver as _;
 
@@ -31,7 +32,7 @@ pub(crate) async fn run(local: Arc<Local>) {
     let mut leading: Option<u64> = None;
 
     // The leadership may have ended while this task was being restarted.
-    local.leader_tasks.with(|leader| leader.lost_leadership());
+    lock(&local.leader_machine).lost_leadership();
     loop {
         // The clock is read after the state, so that no timer starts before its ticket was applied.
         let state: Arc<State> = applied.borrow_and_update().state.clone();
@@ -44,24 +45,26 @@ pub(crate) async fn run(local: Arc<Local>) {
 
         if term != leading {
             tracing::info!(replica = %local.me.replica, ?term, "leadership changed");
-            local.leader_tasks.with(|leader| match term {
+            let mut leader = lock(&local.leader_machine);
+            match term {
                 Some(_) if has_defect(Defect::RestartsTicketTimers) => {
                     *leader = Leader::new(local.timing.lost_after);
                     leader.became_leader(&state, now);
                 }
                 Some(_) => leader.became_leader(&state, now),
                 None => leader.lost_leadership(),
-            });
+            }
             leading = term;
         }
 
-        let (mut commands, wake) = local.leader_tasks.with(|leader| {
+        let (mut commands, wake) = {
+            let mut leader = lock(&local.leader_machine);
             leader.applied(&state, now);
             if !has_defect(Defect::RestartsTicketTimers) {
                 leader.review_orphaned_tickets(&state, now, || local.stamper.stamp());
             }
             (leader.tick(&state, now), leader.next_wake())
-        });
+        };
         if has_defect(Defect::NoTicketFencing) && leading.is_some() {
             commands.extend(tickets_elsewhere(&state));
         }
@@ -100,7 +103,7 @@ pub(crate) async fn run(local: Arc<Local>) {
         };
         tokio::select! {
             () = sleep => {}
-            () = local.leader_tasks.heartbeats.notified() => {}
+            () = local.heartbeats.notified() => {}
             changed = next_state => if changed.is_err() { return },
             changed = metrics.changed() => if changed.is_err() { return },
         }

@@ -7,16 +7,17 @@ pub(crate) mod batch;
 pub(crate) mod digests;
 pub(crate) mod forward;
 pub(crate) mod instance;
-pub(crate) mod leader_state;
 pub(crate) mod leader_tasks;
 pub(crate) mod leadership;
 pub(crate) mod propose;
 pub(crate) mod stored;
 
-use evermint_core::command::Answer;
+use evermint_core::command::{Answer, Command, Proposal};
+use evermint_core::id::RequestId;
 use openraft::EntryPayload;
 use openraft::impls::leader_id_adv::LeaderId;
 use serde::{Deserialize, Serialize};
+use uuid::Uuid;
 
 use crate::raft::stored::EncodedBatch;
 use crate::storage::snapshot::SnapshotData;
@@ -52,5 +53,14 @@ impl Peer {
         Self {
             address: address.into(),
         }
+    }
+}
+
+/// A proposal of this replica itself, which is sent only once.
+pub(crate) fn own_proposal(command: Command) -> Proposal {
+    Proposal {
+        request: RequestId(Uuid::new_v4().as_u128()),
+        by: None,
+        command,
     }
 }

@@ -19,13 +19,13 @@ use evermint_core::version::LEVEL_MIN;
 use evermint_proto::replica::v1 as wire;
 use evermint_proto::replica::v1::proposal_outcome::Result as Proposed;
 use evermint_proto::replica::v1::read_index_response::Result as ReadAt;
+use evermint_runtime::lock;
 use futures::future::join_all;
 use tokio::time::{Instant, timeout_at};
 use tonic::{Code, Status};
 use uuid::Uuid;
 
 use crate::local::Local;
-use crate::mutex::lock;
 use crate::network::peers::was_not_sent;
 use crate::network::quorum_read;
 use crate::raft::batch::{PROPOSALS_MAX, SubmitError};

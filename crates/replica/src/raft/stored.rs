@@ -58,17 +58,11 @@ pub(crate) fn to_wire(id: LogId) -> wire::LogId {
 
 /// Converts a log id from a message.
 pub(crate) fn from_wire(id: wire::LogId) -> LogId {
-    let wire::LogId {
-        term,
-        leader,
-        index,
-    } = id;
-    StoredLogId {
-        term,
-        leader,
-        index,
-    }
-    .into()
+    let leader = LeaderId {
+        term: id.term,
+        node_id: id.leader,
+    };
+    LogId::new(leader, id.index)
 }
 
 /// The stored form of a Raft vote. `committed` means that a quorum has elected the candidate.

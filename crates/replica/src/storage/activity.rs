@@ -4,9 +4,8 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use evermint_runtime::lock;
 use tokio::time::Instant;
-
-use crate::mutex::lock;
 
 /// Interval between checks for the end of a sync.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);

@@ -19,12 +19,12 @@ use std::time::Duration;
 
 use evermint_core::id::Position;
 use evermint_core::state::State;
+use evermint_runtime::lock;
 use openraft::async_runtime::WatchReceiver as _;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use crate::local::Local;
-use crate::mutex::lock;
 use crate::raft::Metrics;
 use crate::storage::disk::blocking;
 use crate::storage::durable::slots;

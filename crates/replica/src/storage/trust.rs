@@ -12,10 +12,10 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use evermint_core::id::{ReplicaId, TicketId};
+use evermint_runtime::lock;
 use tokio::sync::Notify;
 
 use crate::error::Error;
-use crate::mutex::lock;
 use crate::raft::{LogId, Vote};
 use crate::storage::activity::DiskActivity;
 use crate::storage::disk::{DataDir, blocking};

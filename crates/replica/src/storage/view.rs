@@ -12,10 +12,10 @@ use evermint_core::id::Position;
 use evermint_core::port::{StateUpdate, Touched};
 use evermint_core::record::Key;
 use evermint_core::state::State;
+use evermint_runtime::lock;
 use futures::stream::{self, BoxStream, StreamExt};
 use tokio::sync::{broadcast, watch};
 
-use crate::mutex::lock;
 use crate::raft::digests::Digests;
 
 /// Number of changes that a reader may be behind before it has to check everything.

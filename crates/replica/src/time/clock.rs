@@ -8,8 +8,7 @@ use evermint_core::clock_changes::JUMP_MIN;
 use evermint_core::port::Clock;
 use evermint_core::time::{CalendarMs, MonoMs, UnixMs};
 use evermint_protocol::clock::ClusterClock;
-
-use crate::mutex::lock;
+use evermint_runtime::lock;
 
 /// The cluster clock of this process. Clones share it.
 #[derive(Clone)]

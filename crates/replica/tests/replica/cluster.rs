@@ -16,7 +16,7 @@ use evermint_core::record::Key;
 use evermint_core::time::Clocks;
 use evermint_proto::replica::v1 as wire;
 use evermint_proto::replica::v1::admission_client::AdmissionClient;
-use evermint_replica::{Config, Error, Node, RaftTiming, ReplicaStatus, SystemClock};
+use evermint_replica::{Config, Error, MemberStatus, Node, RaftTiming, SystemClock};
 use futures::StreamExt;
 use tonic::Code;
 use tonic::transport::{Channel, Endpoint};
@@ -276,19 +276,26 @@ async fn shards_are_shared_and_move_when_a_replica_is_lost_or_drained() {
         (owners(nodes[place]) == (16, left.clone())).then_some(())
     })
     .await;
-    let status = nodes[place].status().await;
-    assert_eq!(status.shards.get(&nodes[place].identity().0), Some(&16));
-    assert!(status.disk_bytes > 0);
+    let (state, (leader, _)) = (nodes[place].state(), nodes[place].identity());
+    assert_eq!(
+        state
+            .shards
+            .values()
+            .filter(|shard| shard.replica == leader)
+            .count(),
+        16
+    );
+    assert!(nodes[place].disk_bytes() > 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn concurrent_proposals_share_log_entries() {
     let cluster = cluster(3).await;
-    let before = cluster[0].1.status().await;
+    let before = cluster[0].1.status();
     let writes = (0..200_u128).map(|id| write(&cluster[id as usize % 3].1, id));
     futures::future::join_all(writes).await;
     let place = leader(&cluster).await;
-    let after = cluster[place].1.status().await;
+    let after = cluster[place].1.status();
     let entries = after.log.last.unwrap() - before.log.last.unwrap();
     assert!(entries < 150, "{entries} entries for 200 proposals");
     all_equal(cluster.iter().map(|(_, node)| node)).await;
@@ -329,7 +336,7 @@ async fn deleted_secrets_stay_in_the_log_until_a_replica_that_is_away_has_caught
     all_equal(cluster.iter().map(|(_, node)| node)).await;
     let away = (leader(&cluster).await + 1) % 3;
     let (home, node) = cluster.remove(away);
-    let last = node.status().await.log.last;
+    let last = node.status().log.last;
     node.shutdown().await;
     drop(node);
 
@@ -337,13 +344,13 @@ async fn deleted_secrets_stay_in_the_log_until_a_replica_that_is_away_has_caught
     let deleted = cluster[0].1.propose(delete).await.unwrap();
     tokio::time::sleep(Duration::from_secs(4)).await;
     for (_, node) in &cluster {
-        let log = node.status().await.log;
+        let log = node.status().log;
         assert!(log.purged <= last, "it needs a snapshot: {log:?}, {last:?}");
     }
     let back = home.restart().await;
     until("all logs are purged", || async {
-        let reports = back.status().await.reports;
-        let purged = reports.values().all(|r| r.purged >= deleted.position);
+        let reports = back.status().members;
+        let purged = reports.values().all(|r| r.purged >= Some(deleted.position));
         (reports.len() == 3 && purged).then_some(())
     })
     .await;
@@ -370,8 +377,8 @@ async fn deleted_secrets_leave_the_log_although_a_replica_stays_away() {
     let delete = Command::DeleteProvider(DeleteProvider { id: ProviderId(1) });
     let deleted = first.propose(delete).await.unwrap();
     until("the log is purged", || async {
-        let reports = first.status().await.reports;
-        (reports[&first.identity().0].purged >= deleted.position).then_some(())
+        let reports = first.status().members;
+        (reports[&first.identity().0].purged >= Some(deleted.position)).then_some(())
     })
     .await;
 }
@@ -398,7 +405,7 @@ async fn a_log_of_few_long_entries_is_purged() {
         node.propose(update).await.unwrap().outcome.unwrap();
     }
     until("the older half is gone", || async {
-        let log = node.status().await.log;
+        let log = node.status().log;
         // 160,000 bytes were written.
         (log.last? - log.purged? <= 12).then_some(())
     })
@@ -413,9 +420,9 @@ async fn a_deleted_secret_leaves_every_log_and_any_replica_can_tell() {
     let deleted = cluster[1].1.propose(delete).await.unwrap();
     for (_, node) in &cluster {
         let status = until("all logs are cut behind it", || async {
-            let status = node.status().await;
-            let cut = |report: &ReplicaStatus| report.purged >= deleted.position;
-            let all = status.reports.len() == 3 && status.reports.values().all(cut);
+            let status = node.status();
+            let cut = |report: &MemberStatus| report.purged >= Some(deleted.position);
+            let all = status.members.len() == 3 && status.members.values().all(cut);
             all.then_some(status)
         })
         .await;
@@ -448,12 +455,12 @@ async fn a_leader_that_was_started_again_leads_in_a_new_term() {
     // without entries that the others had committed while its own disk was behind.
     let (home, node) = cluster(1).await.remove(0);
     write(&node, 0).await;
-    let before = node.status().await.term;
+    let before = node.status().term;
     node.shutdown().await;
     drop(node);
     let node = home.restart().await;
     write(&node, 1).await;
-    assert!(node.status().await.term > before);
+    assert!(node.status().term > before);
 }
 
 const HOUR: Duration = Duration::from_secs(3_600);

@@ -26,10 +26,7 @@ async fn stopped() -> Home {
     for id in 0..WRITES / 2 {
         write(&node, id).await;
     }
-    until("the log is purged", || async {
-        node.status().await.log.purged
-    })
-    .await;
+    until("the log is purged", || async { node.status().log.purged }).await;
     node.shutdown().await;
     let config = || Config {
         log_bytes: u64::MAX,
@@ -44,12 +41,12 @@ async fn stopped() -> Home {
     for _ in 0..50 {
         node.drain().await;
         until("the log is applied", || async {
-            let log = node.status().await.log;
+            let log = node.status().log;
             (log.applied == log.last).then_some(())
         })
         .await;
         node.shutdown().await;
-        let log = node.status().await.log;
+        let log = node.status().log;
         if log.applied == log.last {
             return home;
         }
@@ -195,9 +192,9 @@ async fn a_state_store_that_is_missing_older_or_foreign_is_rebuilt() {
     })
     .await;
     node.read_index().await.unwrap();
-    let last = node.status().await.log.last;
+    let last = node.status().log.last;
     until("all is purged", || async {
-        (node.status().await.log.purged >= last).then_some(())
+        (node.status().log.purged >= last).then_some(())
     })
     .await;
     node.shutdown().await;
@@ -258,7 +255,7 @@ async fn sled_replaces_a_damaged_checkpoint_after_a_crash_that_follows_a_purge()
     tokio::time::sleep(Duration::from_millis(1_500)).await;
 
     // These entries are refused, but fill the log between two of those writes.
-    let written = node.status().await.log.last;
+    let written = node.status().log.last;
     for _ in 0..60 {
         let Command::CreateProvider(mut provider) = create(0) else {
             unreachable!();
@@ -268,7 +265,7 @@ async fn sled_replaces_a_damaged_checkpoint_after_a_crash_that_follows_a_purge()
         repeated.unwrap();
     }
     until("newer entries are purged", || async {
-        (node.status().await.log.purged > written).then_some(())
+        (node.status().log.purged > written).then_some(())
     })
     .await;
 
@@ -395,7 +392,7 @@ async fn an_only_voter_that_was_set_back_stops_if_its_standby_has_more() {
     remove(home.dir.path());
     copy(older.0.path(), home.dir.path());
     let node = home.restart().await;
-    let why = until("it stops", || async { node.status().await.stopped }).await;
+    let why = until("it stops", || async { node.status().stopped }).await;
     assert_eq!(why, Error::SetBack.to_string());
 }
 

@@ -29,7 +29,7 @@ async fn an_empty_replica_that_is_behind_the_log_gets_a_snapshot() {
         write(&first, id).await;
     }
     until("the log is cut", || async {
-        (first.status().await.log.purged? > 50).then_some(())
+        (first.status().log.purged? > 50).then_some(())
     })
     .await;
 
@@ -38,7 +38,7 @@ async fn an_empty_replica_that_is_behind_the_log_gets_a_snapshot() {
     all_members([&first, &second]).await;
     all_equal([&first, &second]).await;
     assert!((0..100).all(|id| has(&second, id)));
-    assert!(second.status().await.log.purged.is_some());
+    assert!(second.status().log.purged.is_some());
 
     // The installed snapshot is on the disk.
     let id = second.identity().0;
@@ -128,10 +128,10 @@ async fn the_first_status_of_a_new_cluster_reports_a_majority() {
     };
     let node = start(config).await;
 
-    let status = node.status().await;
+    let status = node.status();
 
     assert_eq!(status.tolerated_failures, Some(0));
-    assert!(status.health[&ReplicaId(1)].answers());
+    assert!(status.members[&ReplicaId(1)].health.unwrap().answers());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -150,7 +150,7 @@ async fn a_second_replica_that_joins_for_a_try_and_is_deleted_does_not_stop_writ
     second.shutdown().await;
     drop((home, second));
     write(first, 2).await;
-    let status = first.status().await;
+    let status = first.status();
     assert_eq!(status.voters, [ReplicaId(1)]);
     assert_eq!(status.tolerated_failures, Some(0));
     first
@@ -171,8 +171,8 @@ async fn a_healthy_replica_is_not_removed_while_its_vote_is_needed() {
     let nodes = [&cluster[0].1, &cluster[1].1];
     for node in nodes {
         until("its silence is noticed", || async {
-            let health = node.status().await.health;
-            matches!(health[&failed_id], VoterHealth::Silent | VoterHealth::Lost).then_some(())
+            let health = node.status().members[&failed_id].health.unwrap();
+            matches!(health, VoterHealth::Silent | VoterHealth::Lost).then_some(())
         })
         .await;
     }
@@ -196,7 +196,7 @@ async fn a_healthy_replica_is_not_removed_while_its_vote_is_needed() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_standby_takes_the_vote_of_a_replica_that_is_lost() {
     let mut cluster = cluster(4).await;
-    let status = cluster[0].1.status().await;
+    let status = cluster[0].1.status();
     let standby = status.learners[0];
     let lost = *status
         .voters
@@ -209,7 +209,7 @@ async fn a_standby_takes_the_vote_of_a_replica_that_is_lost() {
     node.shutdown().await;
     drop(node);
     until("the standby votes", || async {
-        let status = cluster[0].1.status().await;
+        let status = cluster[0].1.status();
         let healed = status.voters.contains(&standby) && !status.voters.contains(&lost);
         (healed && status.tolerated_failures == Some(1)).then_some(())
     })
@@ -232,8 +232,8 @@ async fn a_removed_replica_votes_no_more_and_says_so() {
         .await
         .unwrap();
     all_members(cluster.iter().map(|(_, node)| node)).await;
-    until("it knows", || async { removed.status().await.stopped }).await;
-    assert!(removed.status().await.is_removed);
+    until("it knows", || async { removed.status().stopped }).await;
+    assert!(removed.status().is_removed);
     let again = cluster[0]
         .1
         .remove_replica(None, RemoveReplica::unconditional(id))
@@ -265,7 +265,7 @@ async fn a_removed_replica_has_no_vote_when_the_command_returns() {
         .remove_replica(None, RemoveReplica::unconditional(removed))
         .await
         .unwrap();
-    let voters = other.status().await.voters;
+    let voters = other.status().voters;
     assert!(!voters.contains(&removed), "{voters:?}");
 }
 
@@ -281,7 +281,7 @@ async fn the_only_voter_leaves_after_another_replica_has_its_vote() {
         let remaining = &cluster[0].1;
         write(remaining, 2).await;
         assert!(has(remaining, 1));
-        assert_eq!(remaining.status().await.voters, [ReplicaId(2)]);
+        assert_eq!(remaining.status().voters, [ReplicaId(2)]);
     }
 }
 
@@ -304,7 +304,7 @@ async fn a_removed_voter_writes_until_another_replica_can_take_its_vote() {
 
     let standby = home.restart().await;
     until("the standby votes", || async {
-        (standby.status().await.voters == [ReplicaId(2)]).then_some(())
+        (standby.status().voters == [ReplicaId(2)]).then_some(())
     })
     .await;
     write(&standby, 2).await;
@@ -352,7 +352,7 @@ async fn an_operator_can_choose_the_voters_if_they_have_a_majority() {
     let voters = |ids: &[ReplicaId]| ids.iter().copied().collect();
     let votes = async |node: &Node, expected: &[ReplicaId]| {
         until("the chosen ones vote", || async {
-            let voting: Vec<_> = node.status().await.voters;
+            let voting: Vec<_> = node.status().voters;
             (voting == expected).then_some(())
         })
         .await;

@@ -2,7 +2,7 @@
 
 use evermint_core::id::ReplicaId;
 use evermint_core::port::StateView;
-use evermint_replica::{Config, Error, Node, RaftRole, Survivor, restore};
+use evermint_replica::{Config, Error, MemberRole, Node, Survivor, restore};
 
 use crate::support::*;
 
@@ -14,7 +14,7 @@ async fn goes_on(home: &Home, writes: u128) -> Node {
     let other = Home::new();
     let joined = join(&other, &node).await;
     all_equal([&node, &joined]).await;
-    assert_eq!(joined.status().await.stopped, None);
+    assert_eq!(joined.status().stopped, None);
     joined.shutdown().await;
     node
 }
@@ -41,7 +41,7 @@ async fn refuses(node: &Node, old: &[Home]) {
     write(node, 1_001).await;
     // A new leader commits before its first confirmation, which the status waits for.
     let before = until("the replica reports that it leads", || async {
-        Some(node.status().await).filter(|status| status.role == RaftRole::Leader)
+        Some(node.status()).filter(|status| status.role == MemberRole::Leader)
     })
     .await;
     for home in &old[1..] {
@@ -50,8 +50,8 @@ async fn refuses(node: &Node, old: &[Home]) {
     }
 
     write(node, 1_002).await;
-    let after = node.status().await;
-    assert_eq!((after.role, after.term), (RaftRole::Leader, before.term));
+    let after = node.status();
+    assert_eq!((after.role, after.term), (MemberRole::Leader, before.term));
     assert_eq!(
         (after.voters, after.learners),
         (before.voters, before.learners)

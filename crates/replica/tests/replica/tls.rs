@@ -400,7 +400,7 @@ async fn a_leader_whose_certificate_has_expired_hands_over_and_recovers_with_a_n
     expire(&site, &[(expired, &files[place])]).await;
 
     until("another replica leads", || async {
-        let leader = other.status().await.leader;
+        let leader = other.status().leader;
         leader.filter(|leader| *leader != expired.identity().0)
     })
     .await;

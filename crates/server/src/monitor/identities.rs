@@ -9,7 +9,7 @@
 //! `waiting_key` is a separate check, for the cluster's own identity.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use evermint_core::credential::RefreshConfig;
@@ -19,16 +19,16 @@ use evermint_core::port::StateView as _;
 use evermint_core::state::State;
 use evermint_minter::{HostRequest, HttpMinter};
 use evermint_proto::v1::ClusterCheck;
-use evermint_replica::Node;
+use evermint_runtime::lock;
 use evermint_seal::{Context, Keyring};
 
-use super::warning;
+use super::comparison::{COMPARE_EVERY, Comparison, parse_answers};
+use super::{Monitor, warning};
 
 /// The message that asks another replica for its [`Principals`]. It shares a channel with the
 /// gateway's protobuf messages, none of which begins with a zero byte.
-const QUESTION: &[u8] = b"\0host-identities";
+pub(crate) const QUESTION: &[u8] = b"\0host-identities";
 
-const COMPARE_EVERY: Duration = Duration::from_secs(3);
 const ASK_HOST_EVERY: Duration = Duration::from_secs(60);
 
 /// Maximum number of uses that are compared.
@@ -37,72 +37,48 @@ const USES_MAX: usize = 64;
 /// For each use of the host's identity: the principal, or why the host gives no token.
 type Principals = BTreeMap<String, Result<String, String>>;
 
-/// What this replica knows about the hosts.
-#[derive(Default)]
-pub(crate) struct Hosts(Mutex<Known>);
+/// Compares the hosts regularly, and stores the first difference for `check`. Never returns.
+pub(crate) async fn compare(monitor: Arc<Monitor>) {
+    let Monitor {
+        node,
+        minter,
+        keyring,
+        hosts,
+        ..
+    } = &*monitor;
+    let (mut own, mut asked_at) = (Principals::new(), Instant::now());
+    loop {
+        tokio::time::sleep(COMPARE_EVERY).await;
+        let uses = uses(&node.state(), minter, keyring);
 
-#[derive(Default)]
-struct Known {
-    own: Principals,
-    finding: Option<String>,
+        // The host's responses are cached, so that its metadata service is asked only once a
+        // minute.
+        if asked_at.elapsed() > ASK_HOST_EVERY {
+            (own, asked_at) = (Principals::new(), Instant::now());
+        }
+        own.retain(|name, _| uses.contains_key(name));
+        for (name, (config, request)) in uses.iter().take(USES_MAX) {
+            if !own.contains_key(name) {
+                let principal = minter.host_principal(config, request).await;
+                own.insert(name.clone(), principal.map_err(|failure| failure.cause));
+            }
+        }
+        hosts.answer_with(&own);
+
+        let mut all = BTreeMap::from([(node.identity().0, own.clone())]);
+        if !own.is_empty() {
+            all.extend(parse_answers(node.share(QUESTION.to_vec()).await));
+        }
+        *lock(&hosts.finding) = own.keys().find_map(|name| difference(name, &all));
+    }
 }
 
-impl Hosts {
-    /// Compares the hosts regularly, and stores the first difference for `check`. Never returns.
-    pub(crate) async fn run(
-        self: Arc<Self>,
-        node: Node,
-        minter: Arc<HttpMinter>,
-        keyring: Arc<Keyring>,
-    ) {
-        let (mut own, mut asked_at) = (Principals::new(), Instant::now());
-        loop {
-            tokio::time::sleep(COMPARE_EVERY).await;
-            let uses = uses(&node.state(), &minter, &keyring);
-
-            // The host's responses are cached, so that its metadata service is asked only once a
-            // minute.
-            if asked_at.elapsed() > ASK_HOST_EVERY {
-                (own, asked_at) = (Principals::new(), Instant::now());
-            }
-            own.retain(|name, _| uses.contains_key(name));
-            for (name, (config, request)) in uses.iter().take(USES_MAX) {
-                if !own.contains_key(name) {
-                    let principal = minter.host_principal(config, request).await;
-                    own.insert(name.clone(), principal.map_err(|failure| failure.cause));
-                }
-            }
-            self.known().own.clone_from(&own);
-
-            let mut all = BTreeMap::from([(node.identity().0, own.clone())]);
-            if !own.is_empty() {
-                let answers = node.share(QUESTION.to_vec()).await.into_iter();
-                all.extend(
-                    answers.filter_map(|(id, answer)| {
-                        Some((id, serde_json::from_slice(&answer?).ok()?))
-                    }),
-                );
-            }
-            self.known().finding = own.keys().find_map(|name| difference(name, &all));
-        }
-    }
-
-    /// The answer to a message of another replica, if it asks about this host.
-    pub(crate) fn answer(&self, message: &[u8]) -> Option<Vec<u8>> {
-        (message == QUESTION).then(|| serde_json::to_vec(&self.known().own).unwrap_or_default())
-    }
-
-    pub(super) fn check(&self) -> ClusterCheck {
-        warning(
-            "host-identity",
-            self.known().finding.clone(),
-            "give all replicas the same `issuers.host_identity`, and the same service account, role or managed identity",
-        )
-    }
-
-    fn known(&self) -> MutexGuard<'_, Known> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
+pub(super) fn check(hosts: &Comparison) -> ClusterCheck {
+    warning(
+        "host-identity",
+        lock(&hosts.finding).clone(),
+        "give all replicas the same `issuers.host_identity`, and the same service account, role or managed identity",
+    )
 }
 
 /// Finds a rotation of the cluster's key that was begun and not finished.

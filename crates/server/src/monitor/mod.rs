@@ -6,8 +6,9 @@
 //! `Monitor::run` collects. The others are computed when they are requested.
 
 mod certificates;
+mod comparison;
 mod connections;
-mod identities;
+pub(crate) mod identities;
 mod incidents;
 pub(crate) mod lost_grants;
 mod memory;
@@ -16,22 +17,28 @@ mod state;
 
 use std::collections::VecDeque;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use evermint_core::id::Position;
 use evermint_core::port::StateView as _;
 use evermint_core::suggest;
+use evermint_gateway::{AdminToken, RaftStatus};
 use evermint_metrics::total;
+use evermint_minter::HttpMinter;
 use evermint_proto::v1::ClusterCheck;
 use evermint_replica::{DiskSpace, Node};
-use evermint_runtime::external_file;
+use evermint_runtime::{external_file, lock};
+use evermint_seal::Keyring;
 use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
 
 use self::certificates::Certificates;
+use self::comparison::Comparison;
 use self::memory::Memory;
 use crate::settings::Settings;
 use crate::telemetry::audit_export::Exported;
+use crate::telemetry::metered;
 
 /// Interval between two samples.
 const SAMPLE_EVERY: Duration = Duration::from_secs(2);
@@ -56,17 +63,24 @@ const BACKUP_DELAY_MAX: Duration = Duration::from_secs(600);
 /// for the erasure itself.
 const ERASURE_MAX: Duration = Duration::from_secs(90 * 60);
 
-/// The checks of one replica.
+/// The parts of a replica that its checks, probes and metrics look at, and their findings.
 pub(crate) struct Monitor {
-    node: Node,
+    pub(crate) node: Node,
+    pub(crate) raft: watch::Receiver<RaftStatus>,
     pub(crate) settings: Settings,
-    api: evermint_gateway::Metrics,
+    pub(crate) keyring: Arc<Keyring>,
+    pub(crate) minter: Arc<HttpMinter>,
+    pub(crate) admin_token: Option<AdminToken>,
+    pub(crate) mints: metered::Metrics,
+    pub(crate) api: evermint_gateway::Metrics,
     /// The limit of the API's connections.
-    connections_max: usize,
-    export: Option<Exported>,
-    samples: Mutex<Samples>,
-    pub(crate) hosts: Arc<identities::Hosts>,
-    pub(crate) shared_settings: Arc<shared_settings::SharedSettings>,
+    pub(crate) connections_max: usize,
+    pub(crate) export: Option<Exported>,
+    /// Cancelled when the replica stops, or has announced that it will.
+    pub(crate) stop: CancellationToken,
+    pub(crate) samples: Mutex<Samples>,
+    pub(crate) hosts: Arc<Comparison>,
+    pub(crate) shared_settings: Arc<Comparison>,
     /// The finding of the check `foreign-backups`, which the backup task sets.
     pub(crate) foreign_backups: watch::Sender<Option<String>>,
 }
@@ -85,26 +99,6 @@ pub(crate) struct Samples {
 }
 
 impl Monitor {
-    pub(crate) fn new(
-        node: Node,
-        settings: Settings,
-        api: evermint_gateway::Metrics,
-        connections_max: usize,
-        export: Option<Exported>,
-    ) -> Self {
-        Self {
-            node,
-            settings,
-            api,
-            connections_max,
-            export,
-            samples: Mutex::default(),
-            hosts: Arc::default(),
-            shared_settings: Arc::default(),
-            foreign_backups: watch::Sender::new(None),
-        }
-    }
-
     /// Takes samples forever.
     pub(crate) async fn run(self: Arc<Self>) {
         tokio::join!(
@@ -145,7 +139,7 @@ impl Monitor {
     }
 
     pub(crate) fn samples(&self) -> MutexGuard<'_, Samples> {
-        self.samples.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.samples)
     }
 
     /// Takes one sample. Blocks.
@@ -182,14 +176,14 @@ impl Monitor {
         let export = self.export.as_ref().and_then(Exported::problem);
         let mut checks = self.sampled();
         checks.extend(self.samples().certificates.peer_check.clone());
-        checks.push(self.shared_settings.check());
+        checks.push(shared_settings::check(&self.shared_settings));
         checks.push(connections::check(
             usize::try_from(self.api.open_connections.get()).unwrap_or_default(),
             self.connections_max,
             self.node.state().replicas.len(),
         ));
         checks.push(lost_grants::check(&self.node.state(), self.node.now()));
-        checks.push(self.hosts.check());
+        checks.push(identities::check(&self.hosts));
         checks.push(identities::waiting_key(&self.node.state()));
         checks.push(critical(
             "backups",

@@ -6,27 +6,24 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::sync::Arc;
 
 use evermint_core::cluster_ca::sha256;
 use evermint_core::id::ReplicaId;
-use evermint_core::port::{ShareAnswers, StateView as _};
+use evermint_core::port::StateView as _;
 use evermint_gateway::AdminToken;
-use evermint_minter::HttpMinter;
 use evermint_proto::v1::ClusterCheck;
-use evermint_replica::Node;
-use evermint_runtime::external_file;
+use evermint_replica::replica_list;
+use evermint_runtime::{external_file, lock};
 use serde::Serialize;
 
-use super::warning;
+use super::comparison::{COMPARE_EVERY, Comparison, parse_answers};
+use super::{Monitor, warning};
 use crate::settings::Settings;
 
 /// The message that asks another replica for its [`Digests`]. Earlier releases respond with no
 /// bytes.
-const QUESTION: &[u8] = b"\0settings";
-
-const COMPARE_EVERY: Duration = Duration::from_secs(3);
+pub(crate) const QUESTION: &[u8] = b"\0settings";
 
 /// The settings that are compared as they are written. Paths, proxies, listeners, backups and the
 /// limits of connections may differ.
@@ -55,80 +52,51 @@ type Digest = [u8; 32];
 /// The digest of each setting by its name. A setting whose file cannot be read is missing.
 type Digests = BTreeMap<String, Digest>;
 
-/// Where this replica's settings come from. The token and the files can change while it runs.
-#[derive(Clone)]
-pub(crate) struct Sources {
-    pub(crate) settings: Settings,
-    pub(crate) admin_token: Option<AdminToken>,
-    pub(crate) minter: Arc<HttpMinter>,
-}
+/// Compares the settings regularly, and stores the differences for `check`. Never returns.
+pub(crate) async fn compare(monitor: Arc<Monitor>) {
+    let (node, shared) = (&monitor.node, &monitor.shared_settings);
+    loop {
+        if node.state().replicas.len() > 1 {
+            let own = digests(&monitor).await;
+            shared.answer_with(&own);
 
-/// What this replica knows about the settings of all replicas.
-#[derive(Default)]
-pub(crate) struct SharedSettings(Mutex<Known>);
-
-#[derive(Default)]
-struct Known {
-    own: Digests,
-    finding: Option<String>,
-}
-
-impl SharedSettings {
-    /// Compares the settings regularly, and stores the differences for `check`. Never returns.
-    pub(crate) async fn run(self: Arc<Self>, node: Node, sources: Sources) {
-        loop {
-            if node.state().replicas.len() > 1 {
-                let own = sources.digests().await;
-                self.known().own.clone_from(&own);
-
-                let mut all = parse_answers(node.share(QUESTION.to_vec()).await);
-                all.insert(node.identity().0, own);
-                self.known().finding = differences(&all);
-            } else {
-                self.known().finding = None;
-            }
-            tokio::time::sleep(COMPARE_EVERY).await;
+            let mut all = parse_answers(node.share(QUESTION.to_vec()).await);
+            all.insert(node.identity().0, own);
+            *lock(&shared.finding) = differences(&all);
+        } else {
+            *lock(&shared.finding) = None;
         }
+        tokio::time::sleep(COMPARE_EVERY).await;
     }
+}
 
-    /// The answer to a message of another replica, if it asks about the settings.
-    pub(crate) fn answer(&self, message: &[u8]) -> Option<Vec<u8>> {
-        (message == QUESTION).then(|| serde_json::to_vec(&self.known().own).unwrap_or_default())
-    }
-
-    pub(super) fn check(&self) -> ClusterCheck {
-        warning(
-            "settings",
-            self.known().finding.clone(),
-            "make these settings equal on all hosts, and restart the changed replicas one at a \
+pub(super) fn check(shared: &Comparison) -> ClusterCheck {
+    warning(
+        "settings",
+        lock(&shared.finding).clone(),
+        "make these settings equal on all hosts, and restart the changed replicas one at a \
              time; a new admin token needs no restart",
-        )
-    }
-
-    fn known(&self) -> MutexGuard<'_, Known> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
+    )
 }
 
-impl Sources {
-    async fn digests(&self) -> Digests {
-        let mut digests = written_digests(&self.settings);
+/// The token and the files can change while the replica runs.
+async fn digests(monitor: &Monitor) -> Digests {
+    let mut digests = written_digests(&monitor.settings);
 
-        let token = self.admin_token.as_ref().map(AdminToken::digest);
-        digests.insert("the admin token".to_owned(), digest(&token));
+    let token = monitor.admin_token.as_ref().map(AdminToken::digest);
+    digests.insert("the admin token".to_owned(), digest(&token));
 
-        if let Some(authorities) = authorities(self.settings.api_client_ca.as_deref()).await {
-            digests.insert("api.client_ca".to_owned(), digest(&authorities));
-        }
-
-        let minter = Arc::clone(&self.minter);
-        if let Ok(Some(commands)) =
-            tokio::task::spawn_blocking(move || minter.command_workspaces()).await
-        {
-            digests.insert("exec.commands".to_owned(), digest(&commands));
-        }
-        digests
+    if let Some(authorities) = authorities(monitor.settings.api_client_ca.as_deref()).await {
+        digests.insert("api.client_ca".to_owned(), digest(&authorities));
     }
+
+    let minter = Arc::clone(&monitor.minter);
+    if let Ok(Some(commands)) =
+        tokio::task::spawn_blocking(move || minter.command_workspaces()).await
+    {
+        digests.insert("exec.commands".to_owned(), digest(&commands));
+    }
+    digests
 }
 
 /// The digests of [`COMPARED`]. The order of a list does not count.
@@ -162,14 +130,6 @@ fn digest(value: &impl Serialize) -> Digest {
     sha256(&serde_json::to_vec(value).unwrap_or_default())
 }
 
-/// Skips the replicas that did not respond, or do not know the question.
-fn parse_answers(answers: ShareAnswers) -> BTreeMap<ReplicaId, Digests> {
-    answers
-        .into_iter()
-        .filter_map(|(id, answer)| Some((id, serde_json::from_slice(&answer?).ok()?)))
-        .collect()
-}
-
 /// Names each setting that differs, with the groups of replicas that agree on it. All replicas
 /// find the same text, so that `doctor` shows it once.
 fn differences(all: &BTreeMap<ReplicaId, Digests>) -> Option<String> {
@@ -185,18 +145,14 @@ fn differences(all: &BTreeMap<ReplicaId, Digests>) -> Option<String> {
     for (name, groups) in settings.into_iter().filter(|(_, groups)| groups.len() > 1) {
         // The order of the digests would reveal something about them.
         let groups = BTreeSet::from_iter(groups.into_values());
-        let groups = Vec::from_iter(groups.iter().map(|group| replica_list(group)));
+        let groups = Vec::from_iter(
+            groups
+                .iter()
+                .map(|group| replica_list(group.iter().copied())),
+        );
         found.push(format!("{name} differs between {}", groups.join(" and ")));
     }
     (!found.is_empty()).then(|| found.join("; "))
-}
-
-fn replica_list(replicas: &[ReplicaId]) -> String {
-    let ids = Vec::from_iter(replicas.iter().map(ToString::to_string));
-    match ids.as_slice() {
-        [only] => format!("replica {only}"),
-        _ => format!("replicas {}", ids.join(", ")),
-    }
 }
 
 #[cfg(test)]

@@ -624,18 +624,13 @@ impl Settings {
     /// Authentication between replicas.
     pub fn peer_tls(&self) -> PeerTls {
         let insecure = self.insecure_loopback || self.insecure_network;
-        let configured = if self.peer_tls_ca.is_some() {
+        let may_be_off = insecure && self.join_token_file.is_none() && !self.peer_tls_required;
+        if self.peer_tls_ca.is_some() {
             PeerTls::Files
-        } else if insecure && self.join_token_file.is_none() {
+        } else if may_be_off {
             PeerTls::Off
         } else {
             PeerTls::BuiltIn
-        };
-
-        if configured == PeerTls::Off && self.peer_tls_required {
-            PeerTls::BuiltIn
-        } else {
-            configured
         }
     }
 

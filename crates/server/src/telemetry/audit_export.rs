@@ -24,7 +24,7 @@ use futures::StreamExt as _;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::{TcpStream, UnixStream};
 use tokio::sync::watch;
-use tokio_util::sync::CancellationToken;
+use tokio_util::either::Either;
 
 use crate::settings::export_target::ExportTarget;
 
@@ -79,6 +79,8 @@ impl AuditExport for Exported {
     }
 }
 
+type Connection = Either<UnixStream, TcpStream>;
+
 /// Writes the records of one replica.
 pub(crate) struct Exporter {
     target: ExportTarget,
@@ -88,11 +90,6 @@ pub(crate) struct Exporter {
     last: u64,
     connection: Option<Connection>,
     progress: watch::Sender<ExportProgress>,
-}
-
-enum Connection {
-    Unix(UnixStream),
-    Tcp(TcpStream),
 }
 
 impl Exporter {
@@ -119,33 +116,20 @@ impl Exporter {
         Exported(self.progress.subscribe())
     }
 
-    /// Writes each record as soon as this replica has applied it, until `stop`.
-    pub(crate) async fn run(&mut self, stop: CancellationToken) {
-        let view = Arc::clone(&self.view);
-        let mut changes = view.changes();
+    /// Writes each record as soon as this replica has applied it. Never returns.
+    pub(crate) async fn run(&mut self) {
+        let mut changes = self.view.changes();
         loop {
-            let step = async {
-                let done = tokio::time::timeout(BOUND, self.step()).await;
-                done.unwrap_or_else(|_| {
-                    bail!("{} does not accept the records in time", self.target)
-                })
-            };
-            let Some(step) = stop.run_until_cancelled(step).await else {
-                return;
-            };
-
-            let next = async {
-                match &step {
-                    Ok(true) => {}
-                    Ok(false) => drop(changes.next().await),
-                    Err(_) => tokio::time::sleep(RETRY_AFTER).await,
+            let step = tokio::time::timeout(BOUND, self.step()).await;
+            match step
+                .unwrap_or_else(|_| bail!("{} does not accept the records in time", self.target))
+            {
+                Ok(true) => {}
+                Ok(false) => drop(changes.next().await),
+                Err(error) => {
+                    self.failed(&error);
+                    tokio::time::sleep(RETRY_AFTER).await;
                 }
-            };
-            if let Err(error) = &step {
-                self.failed(error);
-            }
-            if stop.run_until_cancelled(next).await.is_none() {
-                return;
             }
         }
     }
@@ -196,31 +180,18 @@ impl Exporter {
     /// Writes `text` to the target. With empty text, it only checks that a socket's receiver is
     /// there.
     async fn write(&mut self, text: &[u8]) -> Result<()> {
-        if let ExportTarget::File(path) = &self.target {
-            if text.is_empty() {
-                return Ok(());
+        let open = self.connection.take().filter(|open| !is_closed(open));
+        let connection = match (&self.target, open) {
+            (ExportTarget::File(_), _) if text.is_empty() => return Ok(()),
+            (ExportTarget::File(path), _) => {
+                let (file, text) = (path.clone(), text.to_vec());
+                return Ok(external_file::access(path, move || append(&file, &text)).await??);
             }
-            let (file, text) = (path.clone(), text.to_vec());
-            return Ok(external_file::access(path, move || append(&file, &text)).await??);
-        }
-
-        if self.connection.as_ref().is_some_and(Connection::is_closed) {
-            self.connection = None;
-        }
-        if self.connection.is_none() {
-            self.connection = Some(match &self.target {
-                ExportTarget::Unix(path) => Connection::Unix(UnixStream::connect(path).await?),
-                ExportTarget::Tcp(address) => Connection::Tcp(connect(address).await?),
-                ExportTarget::File(_) => return Ok(()),
-            });
-        }
-
-        match &mut self.connection {
-            Some(Connection::Unix(stream)) => stream.write_all(text).await?,
-            Some(Connection::Tcp(stream)) => stream.write_all(text).await?,
-            None => {}
-        }
-        Ok(())
+            (_, Some(open)) => open,
+            (ExportTarget::Unix(path), None) => Either::Left(UnixStream::connect(path).await?),
+            (ExportTarget::Tcp(address), None) => Either::Right(connect(address).await?),
+        };
+        Ok(self.connection.insert(connection).write_all(text).await?)
     }
 }
 
@@ -240,17 +211,15 @@ async fn connect(address: &str) -> io::Result<TcpStream> {
     tcp::connect(addresses, BOUND).await
 }
 
-impl Connection {
-    /// Whether the receiver has closed the connection. A receiver is not expected to send anything.
-    fn is_closed(&self) -> bool {
-        let mut byte = [0];
-        let read = match self {
-            Self::Unix(stream) => stream.try_read(&mut byte),
-            Self::Tcp(stream) => stream.try_read(&mut byte),
-        };
-        match read {
-            Ok(length) => length == 0,
-            Err(error) => error.kind() != ErrorKind::WouldBlock,
-        }
+/// Whether the receiver has closed the connection. A receiver is not expected to send anything.
+fn is_closed(connection: &Connection) -> bool {
+    let mut byte = [0];
+    let read = match connection {
+        Either::Left(stream) => stream.try_read(&mut byte),
+        Either::Right(stream) => stream.try_read(&mut byte),
+    };
+    match read {
+        Ok(length) => length == 0,
+        Err(error) => error.kind() != ErrorKind::WouldBlock,
     }
 }

@@ -2,7 +2,7 @@
 //! without changing the actors.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use async_trait::async_trait;
 use evermint_core::audit::Origin;
@@ -13,6 +13,7 @@ use evermint_core::mint::{
 };
 use evermint_core::port::{Minter, ProposeError, Proposer};
 use evermint_core::time::UnixMs;
+use evermint_runtime::lock;
 use futures::future::BoxFuture;
 
 use crate::telemetry::traces::{MintStep, Traces};
@@ -66,7 +67,7 @@ impl<T> Metered<T> {
             Some((host, None)) => host.to_owned(),
             None => "(none)".to_owned(),
         };
-        let mut known = self.issuers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = lock(&self.issuers);
         if known.len() < ISSUERS_MAX {
             known.insert(name.clone());
         }

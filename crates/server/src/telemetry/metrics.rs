@@ -18,7 +18,7 @@ use evermint_metrics::Collectors;
 use evermint_runtime::incidents::Incident;
 
 use super::metered::{self, ISSUERS_MAX};
-use crate::probes::Observed;
+use crate::monitor::Monitor;
 
 /// Maximum number of providers with metrics of their own: those whose tokens expire first.
 const PROVIDERS_MAX: usize = 1_000;
@@ -128,7 +128,7 @@ fn all(
     parts.into_iter().flatten().collect()
 }
 
-impl Observed {
+impl Monitor {
     /// All metrics in Prometheus's text format.
     pub(crate) fn metrics(&self) -> String {
         let snapshot = Snapshot::default();
@@ -170,17 +170,13 @@ impl Observed {
             snapshot.losing_grants.with_label_values(&[&issuer]).set(1);
         }
 
-        evermint_metrics::render(all(
-            &snapshot,
-            &self.mints,
-            &self.gateway,
-            self.node.metrics(),
-        ))
+        evermint_metrics::render(all(&snapshot, &self.mints, &self.api, self.node.metrics()))
     }
 }
 
 impl Snapshot {
-    fn background(&self, Observed { monitor, node, .. }: &Observed) {
+    fn background(&self, monitor: &Monitor) {
+        let node = &monitor.node;
         for check in monitor.checks() {
             let status = i64::from(!check.finding.is_empty()) + i64::from(check.critical);
             self.check_status

@@ -22,21 +22,13 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// How long the file may be missing, as while a volume is mounted again.
 const MISSING_MAX: Duration = Duration::from_secs(60);
 
-/// Changes when a file is replaced, is written, or gets another owner or mode.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct FileVersion {
-    inode: u64,
-    changed_at: (i64, i64),
-}
+/// Changes when a file is replaced, is written, or gets another owner or mode: its inode, and
+/// the time of its last change.
+type FileVersion = (u64, i64, i64);
 
-impl FileVersion {
-    fn read(path: &Path) -> std::io::Result<Self> {
-        let file = std::fs::metadata(path)?;
-        Ok(Self {
-            inode: file.ino(),
-            changed_at: (file.ctime(), file.ctime_nsec()),
-        })
-    }
+fn file_version(path: &Path) -> std::io::Result<FileVersion> {
+    let file = std::fs::metadata(path)?;
+    Ok((file.ino(), file.ctime(), file.ctime_nsec()))
 }
 
 #[derive(Clone)]
@@ -55,7 +47,7 @@ impl AdminTokenFile {
     /// # Errors
     /// If there is no token in it, or if others can write to it.
     pub(super) fn open(path: &Path) -> Result<Self> {
-        let version = FileVersion::read(path).ok();
+        let version = file_version(path).ok();
         let text = read(path)?;
 
         // Warn only if everybody can read the file. Kubernetes makes mounted secrets readable by
@@ -86,7 +78,7 @@ impl AdminTokenFile {
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
             let path = self.path.clone();
-            let look = move || (FileVersion::read(&path), read(&path));
+            let look = move || (file_version(&path), read(&path));
             let (version, text) = match external_file::access(&self.path, look).await {
                 Ok(found) => found,
                 Err(error) => {

@@ -30,7 +30,7 @@ pub(super) async fn watch(
 ) -> Result<()> {
     loop {
         sleep(STATUS_EVERY).await;
-        let status = node.status_without_disk();
+        let status = node.status();
 
         // A failing disk can make sled panic too, but then the disk is the cause.
         if let Some(error) = node.failed().now_or_never()
@@ -58,7 +58,7 @@ pub(super) async fn watch(
 async fn serve_without_raft(node: &Node, published: &Sender<RaftStatus>, max_staleness: Duration) {
     let began = Instant::now();
     while began.elapsed() < max_staleness && node.staleness().is_some() {
-        let status = node.status_without_disk();
+        let status = node.status();
         let has_other_leader = status.leader.is_some_and(|leader| leader != status.replica);
         if has_other_leader && began.elapsed() >= LEADER_LOSS_DELAY {
             return;

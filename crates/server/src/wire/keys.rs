@@ -29,7 +29,6 @@ use evermint_process::exit::advised;
 use evermint_seal::{FileAccess, Kek, Keyring, rotation};
 use futures::StreamExt as _;
 use tokio::sync::watch;
-use tokio_util::sync::CancellationToken;
 
 use crate::settings::{KEK_FORMER_VARIABLE, KEK_VARIABLE, Settings};
 
@@ -50,16 +49,16 @@ const BATCH_EVERY: Duration = Duration::from_millis(20);
 const BATCH_BYTES_MAX: usize = 128 * 1024;
 
 /// Returns the configured key-encryption keys, without blocking the runtime.
-pub(crate) async fn keyring(settings: &Settings) -> Result<Arc<Keyring>> {
+///
+/// # Errors
+/// The problem with the key or its source, with a remedy.
+pub async fn keyring(settings: &Settings) -> Result<Arc<Keyring>> {
     let settings = settings.clone();
     let keyring = tokio::task::spawn_blocking(move || read(&settings));
     Ok(Arc::new(keyring.await.context("the key-encryption key")??))
 }
 
-/// Returns the configured key-encryption keys. May run a command: blocks.
-///
-/// # Errors
-/// The problem with the key or its source, with a remedy.
+/// May run a command: blocks.
 fn read(settings: &Settings) -> Result<Keyring> {
     let access = if settings.kek_any_mode {
         FileAccess::Any
@@ -108,7 +107,6 @@ pub(crate) async fn follow_data_keys(
     view: Arc<dyn StateView>,
     keyring: Arc<Keyring>,
     loaded: watch::Sender<bool>,
-    stop: CancellationToken,
 ) -> Result<()> {
     let mut changes = view.changes();
 
@@ -119,21 +117,13 @@ pub(crate) async fn follow_data_keys(
             let before = std::mem::replace(ready, keyring.active().is_some());
             before != *ready
         });
-        let change = tokio::select! {
-            () = stop.cancelled() => return Ok(()),
-            change = changes.next() => change,
+        let Some(change) = changes.next().await else {
+            return std::future::pending().await;
         };
-        match change.map(|change| change.touched) {
-            Some(touched) if touched.any(|key| matches!(key, Key::DataKey(_))) => {
-                let state = view.state();
-                keyring.follow(&state)?;
-                log_if_locked_out(&keyring, &state);
-            }
-            Some(_) => {}
-            None => {
-                stop.cancelled().await;
-                return Ok(());
-            }
+        if change.touched.any(|key| matches!(key, Key::DataKey(_))) {
+            let state = view.state();
+            keyring.follow(&state)?;
+            log_if_locked_out(&keyring, &state);
         }
     }
 }
@@ -167,16 +157,13 @@ pub(crate) struct KeyRotator {
 }
 
 impl KeyRotator {
-    /// Rotates keys when necessary while this replica leads, until it stops.
-    pub(crate) async fn run(mut self, stop: CancellationToken) {
+    /// Rotates keys when necessary while this replica leads. Never returns.
+    pub(crate) async fn run(mut self) {
         loop {
             if self.leads() {
-                stop.run_until_cancelled(self.step()).await;
+                self.step().await;
             }
-            tokio::select! {
-                () = stop.cancelled() => return,
-                () = tokio::time::sleep(POLL_INTERVAL) => {}
-            }
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 

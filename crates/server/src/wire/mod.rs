@@ -30,10 +30,11 @@ use evermint_gateway::RaftStatus;
 use evermint_minter::HostVariables;
 use evermint_replica::Node;
 use evermint_seal::Keyring;
+pub use keys::keyring;
 use parts::Parts;
-use port::raft_status;
+use port::{Outbound, raft_status};
 pub(crate) use remedy::explain;
-use services::{Outbound, Services};
+use services::Services;
 use tokio::sync::watch;
 
 use crate::backups::search::earlier_cluster;
@@ -81,7 +82,7 @@ impl RunningReplica {
         evermint_replica::check_format(&settings.data_dir).map_err(|e| explain(e, &settings))?;
 
         let probes = listeners::admin(&settings).await?;
-        let keyring = keys::keyring(&settings).await?;
+        let keyring = keyring(&settings).await?;
         let admin = settings
             .admin_token_file
             .as_deref()
@@ -110,7 +111,7 @@ impl RunningReplica {
 
         // Start everything that runs on top of the node.
         let mut parts = Parts::default();
-        let (tell, raft) = watch::channel(raft_status(node.status().await));
+        let (tell, raft) = watch::channel(raft_status(node.status()));
         let watched = node.clone();
         let max_staleness = settings.max_staleness.get();
         let data_dir = settings.data_dir.clone();
@@ -130,8 +131,6 @@ impl RunningReplica {
             raft: &raft,
             outbound,
             responses,
-            mint_metrics: Default::default(),
-            api_metrics: Default::default(),
             local: Default::default(),
         };
         services.start(&mut parts, &probes, listener, admin)?;
@@ -215,12 +214,4 @@ async fn had_cluster(settings: &Settings) -> bool {
         );
     }
     found.is_some()
-}
-
-/// Reads the configured key-encryption keys.
-///
-/// # Errors
-/// The problem with the key or its source, with a remedy.
-pub async fn check_key(settings: &Settings) -> Result<Arc<Keyring>> {
-    keys::keyring(settings).await
 }

@@ -4,7 +4,7 @@
 use anyhow::{Context as _, Result, anyhow};
 use evermint_process::exit::advice;
 use futures::FutureExt as _;
-use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
@@ -35,7 +35,7 @@ impl Parts {
         name: &'static str,
         run: impl Future<Output = Result<bool>> + Send + 'static,
     ) {
-        self.spawn_on(&Handle::current(), name, run);
+        self.tasks.spawn(run.map(move |outcome| (name, outcome)));
     }
 
     /// Like [`spawn`](Self::spawn), but on new threads, so that the tasks of this part and those of
@@ -51,19 +51,10 @@ impl Parts {
             .enable_all()
             .build()
             .with_context(|| format!("cannot start the threads of {name}"))?;
-        self.spawn_on(runtime.handle(), name, run);
+        let task = run.map(move |outcome| (name, outcome));
+        self.tasks.spawn_on(task, runtime.handle());
         self.runtimes.push(runtime);
         Ok(())
-    }
-
-    fn spawn_on(
-        &mut self,
-        runtime: &Handle,
-        name: &'static str,
-        run: impl Future<Output = Result<bool>> + Send + 'static,
-    ) {
-        self.tasks
-            .spawn_on(run.map(move |outcome| (name, outcome)), runtime);
     }
 
     /// Runs a part that is restarted after a panic, and dropped at `stop`. Each start gets a clone

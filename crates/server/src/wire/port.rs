@@ -21,16 +21,17 @@ use evermint_core::secret::{Sealed, Secret};
 use evermint_core::state::State;
 use evermint_core::strategy::Strategy;
 use evermint_gateway::{
-    BackupPieces, ClusterControl, ControlError, MemberRole, MemberStatus, RaftStatus,
-    RefreshPolicy, StoredResponses,
+    BackupPieces, ClusterControl, ControlError, RaftStatus, RefreshPolicy, StoredResponses,
 };
-use evermint_minter::{HttpMinter, refresher};
-use evermint_replica::{Error, Node, Status};
-use evermint_seal::Keyring;
-use tokio::sync::watch;
+use evermint_minter::{HttpMinter, KubernetesApi, WebClient, refresher};
+use evermint_replica::{Error, Status};
+use evermint_runtime::lock;
 
+use super::config;
 use crate::backups;
-use crate::monitor::Monitor;
+use crate::monitor::{Monitor, identities, shared_settings};
+use crate::settings::Settings;
+use crate::webhooks::WebhookClient;
 
 /// Checks refresh configurations for the gateway, with the minter.
 pub(super) struct Policy(pub(super) Arc<HttpMinter>);
@@ -69,27 +70,38 @@ impl RefreshPolicy for Policy {
     }
 }
 
-/// Makes the gateway's outgoing HTTP requests, under the minter's rules for destinations. Its
-/// fields are the general client, the API of the replica's own Kubernetes cluster, and the client
-/// for webhooks.
-pub(super) struct MinterWeb(
-    pub(super) Arc<evermint_minter::WebClient>,
-    pub(super) Option<evermint_minter::KubernetesApi>,
-    pub(super) Arc<crate::webhooks::WebhookClient>,
-);
+/// The clients for other servers, under the minter's rules for destinations.
+pub(super) struct Outbound {
+    pub(super) minter: Arc<HttpMinter>,
+    pub(super) web: Arc<WebClient>,
+    pub(super) receivers: Arc<WebhookClient>,
+    kubernetes: Option<KubernetesApi>,
+}
+
+impl Outbound {
+    pub(super) fn new(settings: &Settings, host: evermint_minter::HostVariables) -> Result<Self> {
+        let issuers = config::issuers(settings, host)?;
+        Ok(Self {
+            minter: Arc::new(HttpMinter::new(&issuers)?),
+            web: Arc::new(WebClient::new(&issuers)?),
+            receivers: Arc::new(WebhookClient::new(&issuers)?),
+            kubernetes: config::kubernetes(settings)?,
+        })
+    }
+}
 
 #[async_trait]
-impl evermint_gateway::Web for MinterWeb {
+impl evermint_gateway::Web for Outbound {
     async fn get(&self, url: &str) -> Result<Vec<u8>, String> {
-        self.0.get(url).await.map_err(|error| error.to_string())
+        self.web.get(url).await.map_err(|error| error.to_string())
     }
 
     fn check_receiver(&self, url: &str) -> Result<(), String> {
-        self.2.check(url)
+        self.receivers.check(url)
     }
 
     async fn cluster_keys(&self, issuer: &str) -> Option<Result<Vec<u8>, String>> {
-        let api = self.1.as_ref()?;
+        let api = self.kubernetes.as_ref()?;
         if api.current_issuer().await? != issuer {
             return None;
         }
@@ -110,17 +122,12 @@ impl StoredResponses for ActorResponses {
 }
 
 /// The gateway's view of the Raft group.
-pub(super) struct Control {
-    pub(super) node: Node,
-    pub(super) monitor: Arc<Monitor>,
-    pub(super) status: watch::Receiver<RaftStatus>,
-    pub(super) keyring: Arc<Keyring>,
-}
+pub(super) struct Control(pub(super) Arc<Monitor>);
 
 #[async_trait]
 impl ClusterControl for Control {
     fn status(&self) -> RaftStatus {
-        self.status.borrow().clone()
+        self.0.raft.borrow().clone()
     }
 
     async fn remove_replica(
@@ -128,7 +135,7 @@ impl ClusterControl for Control {
         by: Option<Origin>,
         removal: RemoveReplica,
     ) -> Result<bool, ControlError> {
-        match self.node.remove_replica(by, removal).await {
+        match self.0.node.remove_replica(by, removal).await {
             Ok(()) => Ok(true),
             Err(Error::Refused(Refusal::NotFound(_))) => Ok(false),
             Err(error) => Err(refused(error)),
@@ -140,48 +147,50 @@ impl ClusterControl for Control {
         by: Option<Origin>,
         voters: BTreeSet<ReplicaId>,
     ) -> Result<(), ControlError> {
-        self.node.choose_voters(by, voters).await.map_err(refused)
+        self.0.node.choose_voters(by, voters).await.map_err(refused)
     }
 
     async fn replace_authority(&self, by: Option<Origin>) -> Result<(), ControlError> {
-        self.node.replace_authority(by).await.map_err(refused)
+        self.0.node.replace_authority(by).await.map_err(refused)
     }
 
     async fn share(&self, payload: Vec<u8>) -> ShareAnswers {
-        self.node.share(payload).await
+        self.0.node.share(payload).await
     }
 
     fn erase_up_to(&self, position: Position) {
-        self.node.erase_up_to(position);
+        self.0.node.erase_up_to(position);
     }
 
     async fn checks(&self) -> Vec<evermint_proto::v1::ClusterCheck> {
-        let monitor = Arc::clone(&self.monitor);
+        let monitor = Arc::clone(&self.0);
         tokio::task::spawn_blocking(move || monitor.checks())
             .await
             .unwrap_or_default()
     }
 
     fn answer_shares(&self, handler: ShareHandler) {
-        let hosts = Arc::clone(&self.monitor.hosts);
-        let settings = Arc::clone(&self.monitor.shared_settings);
-        self.node.answer_shares(Box::new(move |message| {
-            let answer = hosts.answer(message).or_else(|| settings.answer(message));
-            answer.unwrap_or_else(|| handler(message))
-        }));
+        let hosts = Arc::clone(&self.0.hosts);
+        let settings = Arc::clone(&self.0.shared_settings);
+        self.0
+            .node
+            .answer_shares(Box::new(move |message| match message {
+                identities::QUESTION => lock(&hosts.answer).clone(),
+                shared_settings::QUESTION => lock(&settings.answer).clone(),
+                _ => handler(message),
+            }));
     }
 
     fn backup_retention(&self) -> Duration {
-        let settings = &self.monitor.settings;
+        let settings = &self.0.settings;
         let keep = u32::try_from(settings.backup_keep).unwrap_or(u32::MAX);
         settings.backup_every.get().saturating_mul(keep)
     }
 
     fn backup(&self, state: Arc<State>) -> Result<BackupPieces, String> {
-        let source =
-            backups::source(&self.monitor.settings, &self.node).map_err(|e| e.to_string())?;
+        let source = backups::source(&self.0.settings, &self.0.node).map_err(|e| e.to_string())?;
         let pieces =
-            evermint_replica::backup(state, &source, &self.keyring).map_err(|e| e.to_string())?;
+            evermint_replica::backup(state, &source, &self.0.keyring).map_err(|e| e.to_string())?;
         Ok(Box::new(
             pieces.map(|piece| piece.map_err(|e| e.to_string())),
         ))
@@ -198,35 +207,8 @@ fn refused(error: Error) -> ControlError {
 
 /// Converts the status for the gateway.
 pub(super) fn raft_status(status: Status) -> RaftStatus {
-    let mut peers: BTreeMap<ReplicaId, MemberStatus> = BTreeMap::new();
-    for (id, report) in status.reports {
-        let peer = peers.entry(id).or_default();
-        peer.session = Some(report.session);
-        peer.last_contact = Some(report.age);
-        peer.applied = Some(report.applied);
-        peer.purged = Some(report.purged);
-        peer.keks = report.keks;
-        peer.version = report.version;
-        peer.feature_level = report.feature_level;
-        peer.clock_ahead_ms = Some(report.ahead_ms);
-        peer.last_backup = report.backups.newest;
-        peer.impairment = report.impairment;
-        peer.backup_problem = report.backups.problem;
-    }
-    for (id, health) in status.health {
-        peers.entry(id).or_default().health = Some(health);
-    }
-    for (id, lag) in status.lag {
-        peers.entry(id).or_default().lag = lag;
-    }
     RaftStatus {
-        role: match status.role {
-            evermint_replica::RaftRole::Leader => MemberRole::Leader,
-            evermint_replica::RaftRole::Follower => MemberRole::Follower,
-            evermint_replica::RaftRole::Candidate => MemberRole::Candidate,
-            evermint_replica::RaftRole::Learner => MemberRole::Learner,
-            evermint_replica::RaftRole::Stopped => MemberRole::Down,
-        },
+        role: status.role,
         term: status.term,
         leader: status.leader,
         voters: status.voters.into_iter().collect(),
@@ -234,6 +216,6 @@ pub(super) fn raft_status(status: Status) -> RaftStatus {
         last_log_index: status.log.last.unwrap_or(0),
         applied_index: status.log.applied.unwrap_or(0),
         snapshot_index: status.log.snapshot.unwrap_or(0),
-        peers,
+        peers: status.members,
     }
 }

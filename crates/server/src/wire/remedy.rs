@@ -31,23 +31,7 @@ pub(crate) fn explain(error: evermint_replica::Error, settings: &Settings) -> an
             )
         }
         Error::Config(_) => return usage(error.to_string()),
-        Error::Newer(_)
-        | Error::NeedsFullStop
-        | Error::UnknownFormat(_)
-        | Error::Differs
-        | Error::Cloned(_)
-        | Error::Forked { .. }
-        | Error::Superseded { .. }
-        | Error::SetBack
-        | Error::Damaged(_)
-        | Error::Io { .. }
-        | Error::NoMajority { .. }
-        | Error::StillMints { .. }
-        | Error::StillVotes { .. }
-        | Error::VotersMissing(_)
-        | Error::Refused(_)
-        | Error::Propose(_)
-        | Error::Stopped(_) => {
+        _ => {
             return anyhow::Error::new(error)
                 .context(format!("the replica in {dir} does not start"));
         }

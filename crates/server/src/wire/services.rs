@@ -12,8 +12,7 @@ use evermint_actors::Responses;
 use evermint_client::Snapshot;
 use evermint_core::port::StateView;
 use evermint_environment::RemoteAgent;
-use evermint_gateway::{AdminToken, AuditExport, LocalApi, Ports, ProgramSetting, RaftStatus};
-use evermint_minter::{HttpMinter, KubernetesApi, WebClient};
+use evermint_gateway::{AuditExport, LocalApi, Ports, ProgramSetting, RaftStatus};
 use evermint_replica::{Node, SystemClock};
 use evermint_runtime::{catch_panic, supervise};
 use evermint_seal::Keyring;
@@ -25,37 +24,16 @@ use super::admin_token::AdminTokenFile;
 use super::cluster_keys::StoredKeys;
 use super::keys::{self, KeyRotator};
 use super::parts::Parts;
-use super::port::{ActorResponses, Control, MinterWeb, Policy};
+use super::port::{ActorResponses, Control, Outbound, Policy};
 use super::{JOURNAL, config};
 use crate::backups::BackupSchedule;
-use crate::monitor::{Monitor, shared_settings};
-use crate::probes::{Admin, Observed};
+use crate::monitor::{Monitor, identities, shared_settings};
+use crate::probes::Admin;
 use crate::settings::Settings;
 use crate::telemetry::audit_export::{Exported, Exporter};
 use crate::telemetry::metered::{Metered, Metrics};
 use crate::telemetry::traces::Traces;
 use crate::webhooks::Courier;
-use crate::webhooks::WebhookClient;
-
-/// The clients for other servers.
-pub(super) struct Outbound {
-    minter: Arc<HttpMinter>,
-    web: Arc<WebClient>,
-    receivers: Arc<WebhookClient>,
-    kubernetes: Option<KubernetesApi>,
-}
-
-impl Outbound {
-    pub(super) fn new(settings: &Settings, host: evermint_minter::HostVariables) -> Result<Self> {
-        let issuers = config::issuers(settings, host)?;
-        Ok(Self {
-            minter: Arc::new(HttpMinter::new(&issuers)?),
-            web: Arc::new(WebClient::new(&issuers)?),
-            receivers: Arc::new(WebhookClient::new(&issuers)?),
-            kubernetes: config::kubernetes(settings)?,
-        })
-    }
-}
 
 /// What the services share.
 pub(super) struct Services<'a> {
@@ -65,8 +43,6 @@ pub(super) struct Services<'a> {
     pub(super) raft: &'a watch::Receiver<RaftStatus>,
     pub(super) outbound: Outbound,
     pub(super) responses: Arc<Responses>,
-    pub(super) mint_metrics: Metrics,
-    pub(super) api_metrics: evermint_gateway::Metrics,
     pub(super) local: LocalApi,
 }
 
@@ -82,20 +58,35 @@ impl Services<'_> {
         self.outbound
             .minter
             .sign_with(Box::new(StoredKeys(self.port(), Arc::clone(self.keyring))));
-        self.mints(parts, has_key)?;
+        let mint_metrics = self.mints(parts, has_key)?;
 
         let export = self.background(parts);
-        let monitor = self.observe(parts, probes, export.clone());
-        self.backups(parts, &monitor)?;
-
         let admin_token = admin.as_ref().map(AdminTokenFile::token);
-        self.compare_settings(parts, &monitor, admin_token.clone());
+        let monitor = Arc::new(Monitor {
+            node: self.node.clone(),
+            raft: self.raft.clone(),
+            settings: self.settings.clone(),
+            keyring: Arc::clone(self.keyring),
+            minter: Arc::clone(&self.outbound.minter),
+            admin_token: admin_token.clone(),
+            mints: mint_metrics,
+            api: Default::default(),
+            connections_max: config::connections_max(self.settings),
+            export,
+            stop: parts.stop.child_token(),
+            samples: Default::default(),
+            hosts: Arc::default(),
+            shared_settings: Arc::default(),
+            foreign_backups: watch::Sender::new(None),
+        });
+        self.observe(parts, probes, &monitor);
+        self.backups(parts, &monitor)?;
 
         let config = config::gateway(self.settings, admin_token, self.local.clone());
         if let Some(admin) = admin {
             parts.until_stop("the admin token", admin, AdminTokenFile::follow);
         }
-        serve_api(parts, listener, self.ports(monitor, export), config)
+        serve_api(parts, listener, self.ports(monitor), config)
     }
 
     /// A shared handle to the node, for use as a `Proposer` or a `StateView`.
@@ -109,9 +100,8 @@ impl Services<'_> {
         let (loaded, has_key) = watch::channel(self.keyring.active().is_some());
         let view = self.port();
         let keyring = Arc::clone(self.keyring);
-        let stop = parts.stop.clone();
         let keys = supervise("the keyring", move || {
-            keys::follow_data_keys(view.clone(), keyring.clone(), loaded.clone(), stop.clone())
+            keys::follow_data_keys(view.clone(), keyring.clone(), loaded.clone())
         });
         parts.until_stop_or_error("the keyring", keys);
 
@@ -122,14 +112,12 @@ impl Services<'_> {
             raft: self.raft.clone(),
             resealed: None,
         };
-        let stop = parts.stop.clone();
-        parts.until_stop("the rotation of keys", rotation, move |rotation| {
-            rotation.run(stop.clone())
-        });
+        parts.until_stop("the rotation of keys", rotation, KeyRotator::run);
         has_key
     }
 
-    fn mints(&self, parts: &mut Parts, has_key: watch::Receiver<bool>) -> Result<()> {
+    /// Starts the actors, and returns the metrics of their mints.
+    fn mints(&self, parts: &mut Parts, has_key: watch::Receiver<bool>) -> Result<Metrics> {
         let endpoint = self.settings.trace_endpoint.as_ref();
         let traces = endpoint
             .map(|to| Traces::start(to, self.node.identity().0))
@@ -140,13 +128,13 @@ impl Services<'_> {
             });
         }
 
-        let metrics = &self.mint_metrics;
+        let metrics = Metrics::default();
         let config = evermint_actors::Config {
-            proposer: Arc::new(Metered::new(self.port(), metrics, &traces)),
+            proposer: Arc::new(Metered::new(self.port(), &metrics, &traces)),
             view: self.port(),
             minter: Arc::new(Metered::new(
                 Arc::clone(&self.outbound.minter),
-                metrics,
+                &metrics,
                 &traces,
             )),
             keyring: Arc::clone(self.keyring),
@@ -157,7 +145,8 @@ impl Services<'_> {
 
         // Thousands of actors can wake at once, which must not delay Raft's heartbeats.
         let actors = run_actors(config, has_key, parts.stop.clone(), parts.kill.clone());
-        parts.spawn_on_own_threads("the actors", "evermint-actors", actors)
+        parts.spawn_on_own_threads("the actors", "evermint-actors", actors)?;
+        Ok(metrics)
     }
 
     fn backups(&self, parts: &mut Parts, monitor: &Monitor) -> Result<()> {
@@ -201,72 +190,42 @@ impl Services<'_> {
         );
         let progress = export.progress();
         let name = "the export of audit records";
-        let stop = parts.stop.clone();
-        parts.spawn(name, async move {
-            while catch_panic(name, export.run(stop.clone())).await.is_none()
-                && !stop.is_cancelled()
-            {}
-            Ok(true)
+        parts.until_stop_or_error(name, async move {
+            loop {
+                catch_panic(name, export.run()).await;
+            }
         });
         Some(progress)
     }
 
     /// Starts the monitor, and connects the replica to the probes, the metrics and the console.
-    fn observe(&self, parts: &mut Parts, probes: &Admin, export: Option<Exported>) -> Arc<Monitor> {
-        let monitor = Arc::new(Monitor::new(
-            self.node.clone(),
-            self.settings.clone(),
-            self.api_metrics.clone(),
-            config::connections_max(self.settings),
-            export,
-        ));
-        parts.until_stop("the monitor", Arc::clone(&monitor), Monitor::run);
-
-        let node = self.node.clone();
-        let minter = Arc::clone(&self.outbound.minter);
-        let keyring = Arc::clone(self.keyring);
+    fn observe(&self, parts: &mut Parts, probes: &Admin, monitor: &Arc<Monitor>) {
+        parts.until_stop("the monitor", Arc::clone(monitor), Monitor::run);
         parts.until_stop(
             "the check of the hosts' identities",
-            Arc::clone(&monitor.hosts),
-            move |hosts| hosts.run(node.clone(), minter.clone(), keyring.clone()),
+            Arc::clone(monitor),
+            identities::compare,
+        );
+        parts.until_stop(
+            "the check of the replicas' settings",
+            Arc::clone(monitor),
+            shared_settings::compare,
         );
 
-        let observed = Observed {
-            node: self.node.clone(),
-            raft: self.raft.clone(),
-            minter: Arc::clone(&self.outbound.minter),
-            monitor: Arc::clone(&monitor),
-            mints: self.mint_metrics.clone(),
-            gateway: self.api_metrics.clone(),
-            max_staleness: self.settings.max_staleness.get(),
-            stop: parts.stop.child_token(),
-        };
         let console = evermint_console::Replica {
             view: self.port(),
             api: self.local.clone(),
             minter: Arc::clone(&self.outbound.minter),
             openid: config::openid(self.settings, &self.outbound.web),
         };
-        probes.observe(observed, console);
-        monitor
+        probes.observe(Arc::clone(monitor), console);
     }
 
-    fn compare_settings(&self, parts: &mut Parts, monitor: &Monitor, token: Option<AdminToken>) {
-        let node = self.node.clone();
-        let sources = shared_settings::Sources {
-            settings: self.settings.clone(),
-            admin_token: token,
-            minter: Arc::clone(&self.outbound.minter),
-        };
-        parts.until_stop(
-            "the check of the replicas' settings",
-            Arc::clone(&monitor.shared_settings),
-            move |shared| shared.run(node.clone(), sources.clone()),
-        );
-    }
-
-    fn ports(self, monitor: Arc<Monitor>, export: Option<Exported>) -> Ports {
-        let required = export.filter(|_| self.settings.audit_required);
+    fn ports(self, monitor: Arc<Monitor>) -> Ports {
+        let required = monitor
+            .export
+            .clone()
+            .filter(|_| self.settings.audit_required);
         Ports {
             audit_export: required.map(|export| Arc::new(export) as Arc<dyn AuditExport>),
             proposer: self.port(),
@@ -274,20 +233,11 @@ impl Services<'_> {
             keyring: Arc::clone(self.keyring),
             catalog: Arc::new(evermint_profiles::catalog()),
             policy: Arc::new(Policy(Arc::clone(&self.outbound.minter))),
-            prober: self.outbound.minter,
-            control: Arc::new(Control {
-                node: self.node.clone(),
-                monitor,
-                status: self.raft.clone(),
-                keyring: Arc::clone(self.keyring),
-            }),
+            prober: self.outbound.minter.clone(),
+            metrics: monitor.api.clone(),
+            control: Arc::new(Control(monitor)),
             responses: Arc::new(ActorResponses(self.responses)),
-            web: Arc::new(MinterWeb(
-                self.outbound.web,
-                self.outbound.kubernetes,
-                self.outbound.receivers,
-            )),
-            metrics: self.api_metrics,
+            web: Arc::new(self.outbound),
             http_networks: self.settings.routes_allow_http_networks.clone(),
             program_environment,
         }
@@ -331,13 +281,9 @@ async fn run_actors(
     stop: CancellationToken,
     kill: CancellationToken,
 ) -> Result<bool> {
-    let ready = async { ready.wait_for(|ready| *ready).await.is_ok() };
-    let ready = tokio::select! {
-        () = stop.cancelled() => return Ok(true),
-        ready = ready => ready,
-    };
-    if !ready {
-        // The keyring failed, and reports that itself.
+    let has_key = async { ready.wait_for(|ready| *ready).await.is_ok() };
+    if stop.run_until_cancelled(has_key).await != Some(true) {
+        // A keyring that has failed reports that itself.
         stop.cancelled().await;
         return Ok(true);
     }

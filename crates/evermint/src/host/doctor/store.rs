@@ -36,7 +36,7 @@ pub(super) async fn check(
         Ok(Inspection::Intact(_)) => findings.ok("store", format!("the store in {dir} opens")),
         Err(error) => findings.error("store", error, &remedy(error, settings)),
     }
-    let keyring = match wire::check_key(settings).await {
+    let keyring = match wire::keyring(settings).await {
         Ok(keyring) => keyring,
         Err(error) if settings.kek_file.is_none() && settings.kek_command.is_empty() => {
             return findings.error("key", &error, NO_KEY);

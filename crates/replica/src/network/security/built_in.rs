@@ -12,6 +12,7 @@ use evermint_core::id::ReplicaId;
 use evermint_core::secret::Sealed;
 use evermint_core::state::State;
 use evermint_proto::replica::v1 as wire;
+use evermint_runtime::lock;
 use evermint_seal::{Context, Keyring};
 use evermint_tls::{ClientAuth, client_config, provider, server_config};
 use rcgen::KeyPair;
@@ -28,7 +29,6 @@ use super::joining_client::PinnedCaVerifier;
 use super::names::CertificateNames;
 use crate::config::{BuiltInTls, Config};
 use crate::error::Error;
-use crate::mutex::lock;
 use crate::storage::identity::{DiskIdentity, Member};
 
 /// A certificate is renewed after its lifetime divided by this number.

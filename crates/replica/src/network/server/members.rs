@@ -181,8 +181,7 @@ impl Replica for ServerState {
         request: Request<wire::ProposeRequest>,
     ) -> Result<Response<wire::ProposeResponse>, Status> {
         let (_, extensions, request) = request.into_parts();
-        let envelope = request.envelope.as_ref();
-        let local = self.authorize(&extensions, envelope, MessageKind::Call)?;
+        let local = self.authorize(&extensions, request.envelope.as_ref(), MessageKind::Call)?;
         let sender = ReplicaId(request.envelope.map_or(0, |e| e.from));
         let outcomes = propose::receive(local, sender, &request.proposals).await?;
         Ok(Response::new(wire::ProposeResponse { outcomes }))
@@ -195,12 +194,8 @@ impl Replica for ServerState {
         let (_, extensions, request) = request.into_parts();
         let envelope = request.envelope.as_ref();
         let local = self.authorize(&extensions, envelope, MessageKind::Heartbeat)?;
-        let from = request.envelope.as_ref().map_or(0, |e| e.from);
-        Ok(Response::new(heartbeat::answer(
-            local,
-            ReplicaId(from),
-            &request,
-        )))
+        let from = ReplicaId(envelope.map_or(0, |e| e.from));
+        Ok(Response::new(heartbeat::answer(local, from, &request)))
     }
 
     async fn await_applied(
@@ -223,12 +218,8 @@ impl Replica for ServerState {
     ) -> Result<Response<wire::AwaitSettledResponse>, Status> {
         let (_, extensions, request) = request.into_parts();
         let local = self.authorize(&extensions, request.envelope.as_ref(), MessageKind::Call)?;
-        let stable = stable_position::as_leader(local, Position(request.position))
-            .await
-            .0;
-        Ok(Response::new(wire::AwaitSettledResponse {
-            settled: stable,
-        }))
+        let Position(settled) = stable_position::as_leader(local, Position(request.position)).await;
+        Ok(Response::new(wire::AwaitSettledResponse { settled }))
     }
 
     async fn get_log_end(
@@ -275,8 +266,7 @@ impl Replica for ServerState {
         request: Request<wire::ShareRequest>,
     ) -> Result<Response<wire::ShareResponse>, Status> {
         let (_, extensions, request) = request.into_parts();
-        let envelope = request.envelope.as_ref();
-        let local = self.authorize(&extensions, envelope, MessageKind::Call)?;
+        let local = self.authorize(&extensions, request.envelope.as_ref(), MessageKind::Call)?;
         let handler = local.share_handler.get();
         let handler = handler.ok_or_else(|| Status::unavailable("the replica is starting"))?;
         let payload = handler(&request.payload).into();
@@ -317,8 +307,7 @@ impl Replica for ServerState {
         request: Request<wire::ReadIndexRequest>,
     ) -> Result<Response<wire::ReadIndexResponse>, Status> {
         let (_, extensions, request) = request.into_parts();
-        let envelope = request.envelope.as_ref();
-        let local = self.authorize(&extensions, envelope, MessageKind::Call)?;
+        let local = self.authorize(&extensions, request.envelope.as_ref(), MessageKind::Call)?;
         let result = if local.leads() {
             let position = local.confirmed_position().await;
             ReadAt::Position(position.map_err(|e| Status::unavailable(e.to_string()))?.0)

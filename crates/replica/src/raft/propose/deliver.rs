@@ -4,15 +4,14 @@
 //! token and no longer learns who leads. It can still call the other members, of which the leader
 //! accepts the result.
 
-use evermint_core::command::{Answer, Command, Proposal};
-use evermint_core::id::RequestId;
+use evermint_core::command::{Answer, Command};
 use evermint_failpoint::{Defect, has_defect};
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use tokio::time::timeout;
-use uuid::Uuid;
 
 use super::{AttemptOutcome, forward};
 use crate::local::Local;
+use crate::raft::own_proposal;
 
 /// Offers the result of a mint to every other member, and returns the leader's answer. `None` for
 /// any other command, and if no leader answers in time.
@@ -26,11 +25,7 @@ pub(super) async fn through_any_member(local: &Local, command: &Command) -> Opti
         return None;
     }
 
-    let proposal = Proposal {
-        by: None,
-        request: RequestId(Uuid::new_v4().as_u128()),
-        command: command.clone(),
-    };
+    let proposal = own_proposal(command.clone());
     let mut members = Vec::from_iter(local.views.state().replicas.keys().copied());
     members.retain(|member| *member != local.me.replica && !local.trust.is_forked(*member));
 

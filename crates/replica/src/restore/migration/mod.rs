@@ -18,7 +18,7 @@ use evermint_core::apply::{Restarted, apply};
 use evermint_core::command::{Command, ExpireTicket, Proposal};
 use evermint_core::credential::Verdict;
 use evermint_core::encoding::{decode, encode};
-use evermint_core::id::{Position, ReplicaId, RequestId, SessionId};
+use evermint_core::id::{Position, ReplicaId, SessionId};
 use evermint_core::port::Clock as _;
 use evermint_core::state::State;
 use evermint_core::time::UnixMs;
@@ -33,6 +33,7 @@ use uuid::Uuid;
 
 use crate::config::Config;
 use crate::error::Error;
+use crate::raft::own_proposal;
 use crate::restore::new_cluster;
 use crate::storage::durable::Damage;
 use crate::time::clock::SystemClock;
@@ -310,13 +311,8 @@ impl Migration {
 
     fn execute(&mut self, commands: Vec<Command>) {
         for command in commands {
-            let proposal = Proposal {
-                request: RequestId(Uuid::new_v4().as_u128()),
-                by: None,
-                command,
-            };
             let now = self.state.time_at(SystemClock.read().date());
-            apply(&mut self.state, &proposal, now);
+            apply(&mut self.state, &own_proposal(command), now);
         }
     }
 }

@@ -7,7 +7,8 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 
-use crate::mutex::lock;
+use evermint_runtime::lock;
+
 use crate::raft::Entry;
 use crate::raft::stored::payload_bytes;
 

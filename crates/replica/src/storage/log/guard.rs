@@ -18,11 +18,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use evermint_runtime::lock;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use crate::mutex::lock;
 use crate::raft::stored::{Ballot, StoredLogId};
 use crate::storage::durable::slots::{self, SlotFile};
 use crate::storage::durable::{Hold, StoreError};

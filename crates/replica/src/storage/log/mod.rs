@@ -22,6 +22,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 
 use evermint_failpoint::{Defect, has_defect};
+use evermint_runtime::lock;
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{LogState, OptionalSend, RaftLogReader};
 use tokio::sync::watch;
@@ -32,7 +33,6 @@ use self::scan::{HEAD, Head, Scanned};
 use self::segments::Segments;
 use self::writer::{Job, Queue, Writer};
 use crate::metrics::Metrics;
-use crate::mutex::lock;
 use crate::raft::stored::StoredLogId;
 use crate::raft::{Entry, LogId, TypeConfig, Vote};
 use crate::storage::activity::DiskActivity;

@@ -14,8 +14,8 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use evermint_failpoint::{Point, check, reach};
+use evermint_runtime::lock;
 
-use crate::mutex::lock;
 use crate::raft::Entry;
 use crate::raft::stored::{StoredLogId, entry, payload_bytes};
 use crate::storage::durable::{Damage, StoreError, frame, sync_log_file};

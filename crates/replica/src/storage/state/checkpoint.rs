@@ -14,10 +14,10 @@ use evermint_core::id::InstallationId;
 use evermint_core::record::BadRecord;
 use evermint_core::state::State;
 use evermint_failpoint::{Point, reach};
+use evermint_runtime::lock;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-use crate::mutex::lock;
 use crate::raft::stored::{Members, StoredLogId};
 use crate::raft::{LogId, SnapshotMeta};
 use crate::storage::durable::{Damage, Hold, StoreError, frame, remove, sync_dir};

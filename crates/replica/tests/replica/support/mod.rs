@@ -16,7 +16,7 @@ use evermint_core::settings::Settings;
 use evermint_ports::free_address;
 use evermint_proto::replica::v1 as wire;
 use evermint_proto::replica::v1::replica_client::ReplicaClient;
-use evermint_replica::{BootstrapConfig, Config, Node, RaftRole, RaftTiming};
+use evermint_replica::{BootstrapConfig, Config, MemberRole, Node, RaftTiming};
 use evermint_seal::{Kek, Keyring};
 use prost::Message as _;
 use tempfile::TempDir;
@@ -174,7 +174,7 @@ pub async fn all_members(nodes: impl IntoIterator<Item = &Node>) {
     ids.sort();
     for node in nodes {
         until("the members are as they should be", || async {
-            let status = node.status().await;
+            let status = node.status();
             let votes = status.voters.len() == ((ids.len() - 1) / 2 * 2 + 1).min(5);
             let mut members = [status.voters, status.learners].concat();
             members.sort();
@@ -204,8 +204,9 @@ pub async fn until<T, F: Future<Output = Option<T>>>(what: &str, mut look: impl 
 pub async fn leader(nodes: &[(Home, Node)]) -> usize {
     until("one of them leads", || async {
         for (place, (_, node)) in nodes.iter().enumerate() {
-            let status = node.status().await;
-            if status.role == RaftRole::Leader && status.staleness < Some(Duration::from_secs(1)) {
+            let status = node.status();
+            if status.role == MemberRole::Leader && status.staleness < Some(Duration::from_secs(1))
+            {
                 return Some(place);
             }
         }
