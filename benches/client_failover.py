@@ -52,6 +52,7 @@ class Processes(ExitStack):
         base = next(base_ports)
         self.api_ports = [base + n for n in REPLICAS]
         self.peer_ports = [base + 3 + n for n in REPLICAS]
+        self.admin_ports = [base + 6 + n for n in REPLICAS]
         self.urls = [f"http://127.0.0.1:{port}" for port in self.api_ports]
         self.replicas: list[subprocess.Popen[bytes]] = []
 
@@ -145,7 +146,7 @@ def start_evermint(cluster: Processes, program: Path, options: str = "") -> int:
         cluster.start_replica(
             n,
             f"""{program} serve --data-dir data-{n} --kek-file kek --insecure-loopback --raft-stable-after 1s
-            --api-listen 127.0.0.1:{cluster.api_ports[n]} --peer-listen {peers[n]} --admin-listen 127.0.0.1:0
+            --api-listen 127.0.0.1:{cluster.api_ports[n]} --peer-listen {peers[n]} --admin-listen 127.0.0.1:{cluster.admin_ports[n]}
             --peers {",".join(peers)} --bootstrap-expect 3 {options}""",
         )
 
