@@ -101,7 +101,10 @@ fn number(variable: &str) -> Option<u64> {
 fn every_promise_holds_in_every_seed() {
     let (first, count) = match number("SEED") {
         Some(seed) => (seed, 1),
-        None => (number("FIRST_SEED").unwrap_or(0), number("SEEDS").unwrap_or(SEEDS)),
+        None => (
+            number("FIRST_SEED").unwrap_or(0),
+            number("SEEDS").unwrap_or(SEEDS),
+        ),
     };
     let next = AtomicU64::new(first);
     let found: Mutex<Option<Box<Failure>>> = Mutex::new(None);
