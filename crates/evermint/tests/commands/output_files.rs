@@ -191,6 +191,20 @@ async fn each_command_replaces_a_placeholder_and_its_own_output() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn no_token_replaces_a_file_in_the_directory_of_a_prepared_cluster() {
+    let mut operator = Operator::start().await;
+    fs::create_dir(operator.env.path().join("prod")).unwrap();
+    operator.env.write("prod/admin-token", HEX);
+    for file in ["prod/rclone.conf", "prod/ca.crt"] {
+        operator.env.write(file, "the only copy");
+        let ran = operator.run("sandbox token box --out FILE", file);
+        assert!(ran.err.contains("not overwritten"), "{ran:?}");
+        assert_eq!(operator.read(file), b"the only copy");
+    }
+    operator.env.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn apply_writes_no_secret_to_a_file_that_it_reads() {
     let operator = Operator::start().await;
     let env = &operator.env;

@@ -11,6 +11,7 @@ use evermint_files::{PrivateKey, TEXT_MAX, decode, read_text};
 use evermint_seal::{FileAccess, Kek};
 
 use super::FileId;
+use crate::context::prepared::{ADMIN_TOKEN, CA_CERTIFICATE, RCLONE_CONFIG};
 use crate::personal::ReplicaDirectory;
 
 /// How every version of a backup begins.
@@ -88,7 +89,7 @@ pub(super) fn find(path: &Path, content: Content<'_>) -> Option<Protected> {
         return (!may_be_output || is_configured_kek(path)).then_some(Protected::Kek);
     }
 
-    if is_among(path, settings_files(path)) {
+    if is_among(path, settings_files(path)) || is_of_prepared_cluster(path) {
         return Some(Protected::Settings);
     }
     let kind = recognize(old)?;
@@ -154,6 +155,13 @@ fn settings_files(path: &Path) -> Vec<PathBuf> {
     let mut files = Vec::from_iter(replica_directories(path).map(|dir| dir.settings_file()));
     files.extend(std::env::var_os("EVERMINT_CONFIG").map(PathBuf::from));
     files
+}
+
+/// Whether it is one of the files in a cluster's directory that cannot be recognized by its content.
+fn is_of_prepared_cluster(path: &Path) -> bool {
+    let real = path.canonicalize().unwrap_or_default();
+    let has_name = real.ends_with(RCLONE_CONFIG) || real.ends_with(CA_CERTIFICATE);
+    has_name && real.with_file_name(ADMIN_TOKEN).exists()
 }
 
 fn replica_directories(path: &Path) -> impl Iterator<Item = ReplicaDirectory> {
