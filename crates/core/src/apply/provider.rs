@@ -331,6 +331,9 @@ impl Tx<'_> {
             .provider_names
             .remove(&(provider.workspace.clone(), provider.name.clone()));
         self.state.named_provider_ids.remove(&id);
+        self.state.connector_ids.remove(&id);
+        let age = (provider.created_at, id);
+        self.state.plain_providers_by_age.remove(&age);
         self.state.providers.remove(&id);
         self.audit_involving(
             Involved::from_provider(&provider),

@@ -9,8 +9,10 @@ use std::sync::Arc;
 use crate::connector::{Connection, Connector, Usage};
 use crate::credential::Credential;
 use crate::id::ProviderId;
+use crate::indexes::following;
 use crate::provider::Provider;
 use crate::state::State;
+use crate::time::CalendarMs;
 
 /// What a [`Provider`] record stands for. It is computed, not stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -92,7 +94,17 @@ impl State {
 
     /// The connectors of all workspaces.
     pub fn connectors(&self) -> impl Iterator<Item = &Arc<Provider>> {
-        self.named_providers().filter(|p| p.is_connector())
+        let ids = self.connector_ids.iter();
+        ids.filter_map(|id| self.providers.get(id))
+    }
+
+    /// The plain providers that follow `after`, ordered by their creation time and id.
+    pub fn plain_providers_by_age(
+        &self,
+        after: Option<(CalendarMs, ProviderId)>,
+    ) -> impl Iterator<Item = &Arc<Provider>> {
+        let ages = self.plain_providers_by_age.range(following(after));
+        ages.filter_map(|(_, id)| self.providers.get(id))
     }
 
     /// Plain providers and connectors: what has a name of its own, and can be attached.

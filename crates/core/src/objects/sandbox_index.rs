@@ -61,7 +61,7 @@ pub(crate) struct SandboxIndex {
     running_by_expiry: OrdSet<(UnixMs, IdBytes)>,
     suspended_by_expiry: OrdSet<(UnixMs, IdBytes)>,
     suspended: OrdSet<IdBytes>,
-    permanent: OrdSet<IdBytes>,
+
     in_workspace: OrdMap<(Workspace, Activity), u32>,
     of_backend: OrdMap<ClientId, u32>,
     /// Counts the sandboxes that have each derived credential.
@@ -79,7 +79,7 @@ struct Entries {
     running_by_expiry: Option<(UnixMs, IdBytes)>,
     suspended_by_expiry: Option<(UnixMs, IdBytes)>,
     suspended: Option<IdBytes>,
-    permanent: Option<IdBytes>,
+
     in_workspace: Vec<(Workspace, Activity)>,
     of_backend: Vec<ClientId>,
     narrowed: Vec<(CredentialId, Activity)>,
@@ -100,7 +100,7 @@ impl Entries {
             by_workspace: Some((sandbox.workspace.clone(), age)),
             by_backend: sandbox.backend.map(|client| (client.0.to_be_bytes(), age)),
             by_provider: Vec::from_iter(sandbox.providers.iter().map(|p| (p.0.to_be_bytes(), id))),
-            permanent: (sandbox.expires_at.is_none() && sandbox.user.is_none()).then_some(id),
+
             in_workspace: vec![(sandbox.workspace.clone(), activity)],
             of_backend: Vec::from_iter(sandbox.backend),
             narrowed: derived::attached_to(sandbox)
@@ -146,7 +146,7 @@ impl SandboxIndex {
             new.suspended_by_expiry,
         );
         replace(&mut self.suspended, old.suspended, new.suspended);
-        replace(&mut self.permanent, old.permanent, new.permanent);
+
         recount(&mut self.in_workspace, old.in_workspace, new.in_workspace);
         recount(&mut self.of_backend, old.of_backend, new.of_backend);
         recount(&mut self.narrowed, old.narrowed, new.narrowed);
@@ -191,12 +191,6 @@ impl State {
         let range = (provider, [0; 16])..=(provider, [u8::MAX; 16]);
         let attached = self.sandbox_index.by_provider.range(range);
         attached.filter_map(|(_, id)| self.indexed_sandbox(id))
-    }
-
-    /// The sandboxes that neither expire nor belong to a user, ordered by id.
-    pub fn permanent_sandboxes(&self) -> impl Iterator<Item = &Arc<Sandbox>> {
-        let ids = self.sandbox_index.permanent.iter();
-        ids.filter_map(|id| self.indexed_sandbox(id))
     }
 
     /// The number of a workspace's sandboxes that are not suspended.

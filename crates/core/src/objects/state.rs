@@ -107,13 +107,17 @@ pub struct State {
     pub people: OrdMap<Name, Arc<Person>>,
 
     // Indexes, calculated from the maps above and never stored.
-    pub(crate) provider_names: OrdMap<(Workspace, Name), ProviderId>,
+    /// The ids of plain providers and connectors by name.
+    pub provider_names: OrdMap<(Workspace, Name), ProviderId>,
     pub(crate) named_provider_ids: OrdSet<ProviderId>,
+    pub(crate) plain_providers_by_age: OrdSet<(CalendarMs, ProviderId)>,
+    pub(crate) connector_ids: OrdSet<ProviderId>,
     pub(crate) index: CredentialIndex,
     pub(crate) sandbox_index: SandboxIndex,
     pub(crate) sandboxes_by_user: OrdSet<(UserId, SandboxId)>,
     pub(crate) connections: OrdMap<(ProviderId, UserId), ProviderId>,
-    pub(crate) sandbox_names: OrdMap<(Workspace, Name), SandboxId>,
+    /// The ids of sandboxes by name.
+    pub sandbox_names: OrdMap<(Workspace, Name), SandboxId>,
     pub(crate) answer_order: OrdMap<Position, RequestId>,
     pub(crate) tickets: CurrentTickets,
     pub(crate) spent: SpentIndex,
@@ -441,6 +445,12 @@ impl State {
             self.unindex_provider_name(id);
             self.provider_names.insert(name, id);
             self.named_provider_ids.insert(id);
+            if provider.is_connector() {
+                self.connector_ids.insert(id);
+            } else {
+                self.plain_providers_by_age
+                    .insert((provider.created_at, id));
+            }
         }
 
         self.providers.insert(id, provider);

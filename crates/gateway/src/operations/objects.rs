@@ -11,7 +11,7 @@ use evermint_core::state::State;
 use evermint_core::suggest;
 use evermint_proto::reason::Reason;
 
-use super::page::{Age, List, PageRequest, by_age};
+use super::page::Age;
 use super::{Operations, Written};
 use crate::auth::caller::{Call, Permit};
 use crate::auth::roles::{Role, RoleTarget};
@@ -21,42 +21,46 @@ use crate::error::{self, Error};
 pub(crate) trait Object: Sized + 'static {
     const KIND: Kind;
     fn named<'a>(state: &'a State, workspace: &Workspace, name: &Name) -> Option<&'a Arc<Self>>;
-    fn all(state: &State) -> impl Iterator<Item = &Arc<Self>>;
-    fn workspace(&self) -> &Workspace;
+
     fn age(&self) -> Age;
 }
 
-// Implements `Object` for each row: the type, its `Kind`, the method of `State` that finds it by
-// name, the records of `State` that include it, and a filter for those records.
-macro_rules! objects {
-    ($($object:ident: $kind:ident, $named:ident, |$state:ident| $all:expr, $is_one:expr;)*) => {$(
-        impl Object for $object {
-            const KIND: Kind = Kind::$kind;
+impl Object for OAuthClient {
+    const KIND: Kind = Kind::Client;
 
-            fn named<'a>(state: &'a State, workspace: &Workspace, name: &Name) -> Option<&'a Arc<Self>> {
-                state.$named(workspace, name).filter(|object| $is_one(object))
-            }
+    fn named<'a>(state: &'a State, workspace: &Workspace, name: &Name) -> Option<&'a Arc<Self>> {
+        state.client_named(workspace, name)
+    }
 
-            fn all($state: &State) -> impl Iterator<Item = &Arc<Self>> {
-                $all.filter(|object| $is_one(object))
-            }
-
-            fn workspace(&self) -> &Workspace {
-                &self.workspace
-            }
-
-            fn age(&self) -> Age {
-                (self.created_at.0, self.id.0)
-            }
-        }
-    )*};
+    fn age(&self) -> Age {
+        (self.created_at.0, self.id.0)
+    }
 }
 
-objects! {
-    OAuthClient: Client, client_named, |state| state.clients.values(), |_| true;
-    // Connectors have their own operations.
-    Provider: Provider, provider_named, |state| state.named_providers(), Provider::is_plain;
-    Sandbox: Sandbox, sandbox_named, |state| state.sandboxes.values(), |_| true;
+impl Object for Provider {
+    const KIND: Kind = Kind::Provider;
+
+    fn named<'a>(state: &'a State, workspace: &Workspace, name: &Name) -> Option<&'a Arc<Self>> {
+        // Connectors have their own methods.
+        let found = state.provider_named(workspace, name);
+        found.filter(|provider| provider.is_plain())
+    }
+
+    fn age(&self) -> Age {
+        (self.created_at.0, self.id.0)
+    }
+}
+
+impl Object for Sandbox {
+    const KIND: Kind = Kind::Sandbox;
+
+    fn named<'a>(state: &'a State, workspace: &Workspace, name: &Name) -> Option<&'a Arc<Self>> {
+        state.sandbox_named(workspace, name)
+    }
+
+    fn age(&self) -> Age {
+        (self.created_at.0, self.id.0)
+    }
 }
 
 impl Operations {
@@ -88,22 +92,6 @@ impl Operations {
         let object = T::named(&state, workspace, name).cloned();
         let object = object.ok_or_else(|| missing(&state, T::KIND, workspace, name))?;
         Ok((state, object))
-    }
-
-    /// Lists the `wanted` objects of one workspace, or with `None` of all.
-    pub(crate) fn list<T: Object>(
-        &self,
-        call: &Call,
-        workspace: Option<&Workspace>,
-        page: PageRequest,
-        wanted: impl Fn(&T) -> bool,
-    ) -> Result<List<T>, Error> {
-        let state = self.state_to_list(call, workspace)?;
-        let objects = T::all(&state)
-            .filter(|object| workspace.is_none_or(|w| w == object.workspace()) && wanted(object))
-            .map(|object| (object.age(), Arc::clone(object)));
-        let (items, next) = by_age(objects, page);
-        Ok(List { items, next, state })
     }
 
     /// Proposes the command that deletes an object, unless `command` refuses. Returns whether the

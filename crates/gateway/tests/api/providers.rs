@@ -291,3 +291,61 @@ async fn a_write_finds_what_another_replica_has_just_created() {
     });
     assert_eq!(updated.unwrap().into_inner().provider.unwrap().version, 2);
 }
+
+#[tokio::test]
+async fn an_export_has_each_object_once_and_in_order_with_any_size_of_page() {
+    let harness = Harness::start().await;
+    let mut expected = Vec::new();
+    for (workspace, name) in [("b", "y"), ("a", "z"), ("b", "x"), ("a", "x"), ("a", "y")] {
+        let provider = v1::CreateProviderRequest {
+            workspace: workspace.to_owned(),
+            name: name.to_owned(),
+            r#type: "generic".to_owned(),
+            ..Default::default()
+        };
+        harness.providers().create_provider(provider).await.unwrap();
+        for (name, ttl_ms) in [
+            (name.to_owned(), None),
+            (format!("{name}-task"), Some(60_000)),
+        ] {
+            let sandbox = v1::CreateSandboxRequest {
+                workspace: workspace.to_owned(),
+                name,
+                ttl_ms,
+                ..Default::default()
+            };
+            harness.sandboxes().create_sandbox(sandbox).await.unwrap();
+        }
+        expected.extend(["provider", "sandbox"].map(|kind| format!("{workspace}/{kind}/{name}")));
+    }
+    expected.sort();
+
+    let mut resources = v1::resources_client::ResourcesClient::new(harness.channel.clone());
+    for (workspace, page_size) in [("", 1), ("", 2), ("", 4), ("", 10), ("b", 1), ("b", 3)] {
+        let mut request = v1::ExportResourcesRequest {
+            workspace: workspace.to_owned(),
+            all_workspaces: workspace.is_empty(),
+            page_size,
+            ..Default::default()
+        };
+        let mut found = Vec::new();
+        loop {
+            let page = resources
+                .export_resources(request.clone())
+                .await
+                .unwrap()
+                .into_inner();
+            found.extend(
+                page.resources
+                    .iter()
+                    .map(|r| format!("{}/{}/{}", r.workspace, r.kind, r.name)),
+            );
+            request.page_token = page.next_page_token;
+            if request.page_token.is_empty() {
+                break;
+            }
+        }
+        let wanted = expected.iter().filter(|place| place.starts_with(workspace));
+        assert_eq!(found, Vec::from_iter(wanted.cloned()), "{page_size}");
+    }
+}

@@ -2,6 +2,7 @@
 //! the cluster.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use evermint_core::client::{
@@ -29,6 +30,8 @@ use crate::auth::roles::{Role, RoleTarget};
 use crate::error::{self, Error};
 use crate::operations::Operations;
 use crate::operations::clients::{SECRET_PREFIX, generate_secret};
+use crate::operations::objects::Object as _;
+use crate::operations::page::{List, by_age};
 use crate::validate::{RequestValidator, entry};
 
 /// Maximum number of issuers that one call tests.
@@ -164,7 +167,11 @@ impl Operations {
         let size = request.page_size;
         let (workspace, page) =
             page::request(&request.workspace, request.all_workspaces, token, size)?;
-        let list = self.list(call, workspace.as_ref(), page, |_| true)?;
+        let state = self.state_to_list(call, workspace.as_ref())?;
+        let clients = state.clients.values();
+        let clients = clients.filter(|c| workspace.iter().all(|w| *w == c.workspace));
+        let (items, next) = by_age(clients.map(|c| (c.age(), Arc::clone(c))), page);
+        let list = List { items, next, state };
         let now = self.replica.now();
         let (clients, next_page_token) =
             page::fill_by_age(&list, |client| Some(encode(&list.state, client, now)));

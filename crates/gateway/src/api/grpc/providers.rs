@@ -4,9 +4,10 @@
 //! provider becomes a [`ProviderChange`], which the operations layer plans, authorizes and commits.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use evermint_core::command::{Command, DeleteProvider, RevokeProvider};
-use evermint_core::id::{CredentialKey, Name, Workspace};
+use evermint_core::id::{CredentialKey, Name, ProviderId, Workspace};
 use evermint_core::labels::has_all;
 use evermint_core::provider::{Provider, limit};
 use evermint_core::secret::Secret;
@@ -22,6 +23,8 @@ use crate::auth::caller::Call;
 use crate::auth::roles::Role;
 use crate::error::{self, Error};
 use crate::operations::commit::{PENDING, Probe, Verification, Wait};
+use crate::operations::objects::Object as _;
+use crate::operations::page::{List, of_sorted};
 use crate::operations::plan::Planned;
 use crate::operations::plan::change::{Mode, PlainValue, ProviderChange, SecretSource, Subject};
 use crate::operations::{Operations, Written};
@@ -79,8 +82,14 @@ impl Operations {
             request.page_size,
         )?;
 
-        let has_labels = |provider: &Provider| has_all(&provider.labels, &request.labels);
-        let list = self.list(call, workspace.as_ref(), page, has_labels)?;
+        let state = self.state_to_list(call, workspace.as_ref())?;
+        let after = page.after.map(|(at, id)| (CalendarMs(at), ProviderId(id)));
+        let rest = state
+            .plain_providers_by_age(after)
+            .filter(|p| workspace.iter().all(|w| *w == p.workspace))
+            .filter(|p| has_all(&p.labels, &request.labels));
+        let (items, next) = of_sorted(rest.map(|p| (p.age(), Arc::clone(p))), page);
+        let list = List { items, next, state };
 
         let now = self.replica.now();
         let catalog = self.catalog();

@@ -6,7 +6,7 @@
 //! stored value is filled in. A refresh is *moved* if it sends its secrets to another endpoint than
 //! before, and may then keep none.
 //!
-//! A *declaration*   comes from a file of `evermint apply`, and describes the
+//! A *declaration* comes from a file of `evermint apply`, and describes the
 //! whole refresh. A *patch* changes single fields.
 
 use std::collections::BTreeSet;

@@ -25,26 +25,46 @@ pub(crate) enum Stored<'s> {
 }
 
 impl<'s> Stored<'s> {
-    /// The objects of a workspace with the profiles of the platform, or with `None` all objects.
-    pub(crate) fn all(
+    /// The first `count` objects whose [place](Self::place) follows `after`: those of a workspace with
+    /// the profiles of the platform, or with `None` those of all workspaces.
+    pub(crate) fn following(
         state: &'s State,
-        workspace: Option<&'s Workspace>,
-    ) -> impl Iterator<Item = Self> {
-        // Sandboxes that expire or belong to a user are created at run time, not from files.
-        let permanent = state.permanent_sandboxes();
-        let providers = state.named_providers();
-        let clients = state.clients.values();
-        let all = (state.profiles.values().map(|p| Self::Profile(p)))
-            .chain(providers.map(|p| Self::Provider(p)))
-            .chain(state.routes.values().map(|r| Self::Route(r)))
-            .chain(permanent.map(|s| Self::Sandbox(s)))
-            .chain(clients.map(|c| Self::Client(c)))
-            .chain(state.webhooks.all.values().map(|w| Self::Webhook(w)));
-
+        workspace: Option<&Workspace>,
+        after: Option<(&str, &str, &str)>,
+        count: usize,
+    ) -> Vec<Self> {
         // A platform profile has an empty workspace.
-        all.filter(move |stored| {
-            workspace.is_none_or(|w| ["", w.as_str()].contains(&stored.place().0))
-        })
+        let is_wanted = |place: (&str, &str, &str)| {
+            workspace.is_none_or(|w| ["", w.as_str()].contains(&place.0)) && Some(place) > after
+        };
+
+        // These two can be many, and their indexes have the order of their places.
+        let providers = state
+            .provider_names
+            .iter()
+            .filter(|((w, name), _)| is_wanted((w.as_str(), "provider", name.as_str())))
+            .filter_map(|(_, id)| state.providers.get(id))
+            .filter(|provider| provider.is_plain());
+        let sandboxes = state
+            .sandbox_names
+            .iter()
+            .filter(|((w, name), _)| is_wanted((w.as_str(), "sandbox", name.as_str())))
+            .filter_map(|(_, id)| state.sandboxes.get(id))
+            // Sandboxes that expire or belong to a user are created at run time, not from files.
+            .filter(|sandbox| sandbox.expires_at.is_none() && sandbox.user.is_none());
+
+        let mut all: Vec<_> = (state.profiles.values().map(|p| Self::Profile(p)))
+            .chain(providers.take(count).map(|p| Self::Provider(p)))
+            .chain(state.connectors().map(|c| Self::Provider(c)))
+            .chain(state.routes.values().map(|r| Self::Route(r)))
+            .chain(sandboxes.take(count).map(|s| Self::Sandbox(s)))
+            .chain(state.clients.values().map(|c| Self::Client(c)))
+            .chain(state.webhooks.all.values().map(|w| Self::Webhook(w)))
+            .filter(|stored| is_wanted(stored.place()))
+            .collect();
+        all.sort_unstable_by_key(|stored| stored.place());
+        all.truncate(count);
+        all
     }
 
     pub(crate) fn key(self) -> Key {

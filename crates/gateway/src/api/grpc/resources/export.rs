@@ -54,16 +54,12 @@ impl Operations {
         };
         let workspace = fields.finish(|| workspace)?;
         let state = self.state_to_list(call, workspace.as_ref())?;
-        let mut rest: Vec<_> = Stored::all(&state, workspace.as_ref())
-            .filter(|s| after.is_none_or(|after| s.place() > after))
-            .collect();
-        rest.sort_unstable_by_key(|stored| stored.place());
+        let size = PageRequest::<()>::new(None, request.page_size).size;
+        let rest = Stored::following(&state, workspace.as_ref(), after, size + 1);
 
-        let (listed, _) =
-            PageRequest::<()>::new(None, request.page_size).take(rest.iter().copied());
         let mut resources = Vec::new();
         let mut bytes = 0;
-        for stored in listed {
+        for &stored in rest.iter().take(size) {
             let exported = exported(self, call, &state, stored)?;
             bytes += prost::Message::encoded_len(&exported);
             resources.push(exported);
