@@ -137,7 +137,7 @@ async fn users_are_listed_in_pages_and_their_connector_is_deleted_only_by_its_na
         users.iter().all(|user| both.matches(user).count() == 1),
         "{both}"
     );
-    assert!(!second.text().contains("Next"));
+    assert!(!second.html.contains(">Next<"));
     let count = async |query: &str| {
         let page = admin
             .get(&format!("/connector?connector=calendar&{query}"))
