@@ -12,7 +12,7 @@ use http_body::{Body as HttpBody, Frame};
 use http_body_util::BodyExt as _;
 
 use crate::proxy::mcp_stream::is_open_stream;
-use crate::upstream::body::{Body, BoxError};
+use crate::upstream::body::{Body, BoxError, PolledFrame};
 
 /// The most compressed bytes in one step. They expand to about a thousand times as many at most.
 const STEP_MAX: usize = 1 << 10;
@@ -57,10 +57,7 @@ impl HttpBody for Decompressed {
     type Data = Bytes;
     type Error = BoxError;
 
-    fn poll_frame(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
+    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> PolledFrame {
         let this = self.get_mut();
         loop {
             while !this.input.is_empty() {

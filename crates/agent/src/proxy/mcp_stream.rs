@@ -5,12 +5,13 @@
 //! that the agent gives in the response to its POST.
 
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
 use evermint_client::Credential;
+use evermint_runtime::lock;
 use http::header::{ACCEPT, ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE};
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, Uri};
@@ -22,7 +23,7 @@ use tokio::sync::mpsc;
 use crate::access;
 use crate::proxy::target::ProxyTarget;
 use crate::state::AgentState;
-use crate::upstream::body::{Body, BoxError};
+use crate::upstream::body::{Body, BoxError, PolledFrame};
 
 const EVENT_STREAM: &str = "text/event-stream";
 
@@ -82,14 +83,10 @@ struct OpenStream {
 pub(super) struct Replies(mpsc::Sender<Bytes>);
 
 impl EventStreams {
-    fn lock(&self) -> MutexGuard<'_, Vec<OpenStream>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// The stream whose client posts to `uri`.
     pub(super) fn find(&self, endpoint: &ProxyTarget, uri: &Uri) -> Option<Replies> {
         let target = uri.path_and_query()?.as_str();
-        let streams = self.lock();
+        let streams = lock(&self.0);
         let mut newest_first = streams.iter().rev();
         let found = newest_first.find(|s| s.endpoint == *endpoint && target.ends_with(&s.target));
         found.map(|stream| Replies(stream.replies.clone()))
@@ -167,7 +164,7 @@ impl WatchedStream {
 
         let (sender, receiver) = mpsc::channel(WAITING_MAX);
         self.replies = Some(receiver);
-        self.streams.lock().push(OpenStream {
+        lock(&self.streams.0).push(OpenStream {
             endpoint: self.endpoint.clone(),
             target: target.to_owned(),
             replies: sender,
@@ -179,10 +176,7 @@ impl HttpBody for WatchedStream {
     type Data = Bytes;
     type Error = BoxError;
 
-    fn poll_frame(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
+    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> PolledFrame {
         let this = self.get_mut();
         if this.parser.is_between_events()
             && let Some(replies) = &mut this.replies
@@ -209,9 +203,7 @@ impl Drop for WatchedStream {
     fn drop(&mut self) {
         if let Some(replies) = self.replies.take() {
             drop(replies);
-            self.streams
-                .lock()
-                .retain(|stream| !stream.replies.is_closed());
+            lock(&self.streams.0).retain(|stream| !stream.replies.is_closed());
         }
     }
 }

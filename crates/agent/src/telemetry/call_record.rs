@@ -10,22 +10,20 @@
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
-use std::time::{Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Instant, UNIX_EPOCH};
 
-use bytes::Bytes;
 use evermint_client::{Call, Token};
 use evermint_core::time::millis;
 use evermint_environment::DECISIONS;
 use http::{Method, Response, StatusCode};
-use http_body::{Body as HttpBody, Frame, SizeHint};
-use http_body_util::BodyExt as _;
+use http_body::Body as _;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use crate::error_response::{ErrorResponse, REASON};
 use crate::telemetry::findings::{Finding, FindingKind, Reach};
 use crate::telemetry::recorder::{Outcome, Recorder};
 use crate::telemetry::usage::{ScannedUsage, UsageScanner};
-use crate::upstream::body::{Body, BoxError};
+use crate::upstream::body::{Body, PolledFrame, polled_by};
 use crate::upstream::echo::{EchoedToken, SentSecret};
 use crate::vendor::host::VendorHost;
 
@@ -240,7 +238,7 @@ impl CallRecord {
             running.scanner = Some(UsageScanner::new(response.headers()));
         }
         running.has_ended = response.body().is_end_stream();
-        response.map(|body| RecordedBody { body, running }.boxed_unsync())
+        response.map(|body| polled_by(body, move |body, cx| running.poll_response(body, cx)))
     }
 }
 
@@ -264,6 +262,26 @@ pub(crate) fn describe(call: &Call) -> String {
 }
 
 impl Running {
+    /// Passes on the next frame of the response, and notes its usage and its end.
+    fn poll_response(&mut self, body: &mut Body, cx: &mut Context<'_>) -> PolledFrame {
+        let frame = ready!(Pin::new(&mut *body).poll_frame(cx));
+        if let (Some(scanner), Some(Ok(frame))) = (&mut self.scanner, &frame)
+            && let Some(data) = frame.data_ref()
+        {
+            scanner.feed(data);
+        }
+
+        if matches!(&frame, Some(Err(error)) if error.is::<EchoedToken>()) {
+            EchoedToken::REASON.clone_into(&mut self.call.reason);
+        }
+        self.has_ended = match &frame {
+            Some(Ok(_)) => body.is_end_stream(),
+            Some(Err(_)) => false,
+            None => true,
+        };
+        Poll::Ready(frame)
+    }
+
     /// Logs the call's line once, if decisions are logged.
     fn log(&mut self) {
         let Some(decisions) = self.decisions.take() else {
@@ -301,9 +319,7 @@ impl Drop for Running {
 
         let mut call = std::mem::take(&mut self.call);
         let duration = self.began.elapsed();
-        let now = SystemTime::now()
-            .duration_since(UNIX_EPOCH)
-            .unwrap_or_default();
+        let now = UNIX_EPOCH.elapsed().unwrap_or_default();
         call.time_ms = millis(now.saturating_sub(duration));
         call.duration_ms = millis(duration);
 
@@ -349,45 +365,5 @@ fn outcome(call: &Call, delivery: Delivery) -> Outcome {
         (403, reason) if !reason.is_empty() => Outcome::Refused,
         (1..400, "") => Outcome::Succeeded,
         _ => Outcome::Failed,
-    }
-}
-
-struct RecordedBody {
-    body: Body,
-    running: Running,
-}
-
-impl HttpBody for RecordedBody {
-    type Data = Bytes;
-    type Error = BoxError;
-
-    fn poll_frame(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
-        let this = self.get_mut();
-        let frame = ready!(Pin::new(&mut this.body).poll_frame(cx));
-        if let (Some(scanner), Some(Ok(frame))) = (&mut this.running.scanner, &frame)
-            && let Some(data) = frame.data_ref()
-        {
-            scanner.feed(data);
-        }
-        if matches!(&frame, Some(Err(error)) if error.is::<EchoedToken>()) {
-            EchoedToken::REASON.clone_into(&mut this.running.call.reason);
-        }
-        this.running.has_ended = match &frame {
-            Some(Ok(_)) => this.body.is_end_stream(),
-            Some(Err(_)) => false,
-            None => true,
-        };
-        Poll::Ready(frame)
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
     }
 }

@@ -8,11 +8,12 @@
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker, ready};
 
 use bytes::{Bytes, BytesMut};
 pub(crate) use evermint_client::BoxError;
+use evermint_runtime::lock;
 use http::HeaderMap;
 use http_body::{Body as HttpBody, Frame, SizeHint};
 use http_body_util::combinators::UnsyncBoxBody;
@@ -25,6 +26,8 @@ const PREALLOCATED_MAX: usize = 1 << 20;
 
 pub(crate) type Body = UnsyncBoxBody<Bytes, BoxError>;
 
+pub(crate) type PolledFrame = Poll<Option<Result<Frame<Bytes>, BoxError>>>;
+
 pub(crate) fn empty() -> Body {
     Empty::new().map_err(|never| match never {}).boxed_unsync()
 }
@@ -33,6 +36,38 @@ pub(crate) fn full(content: impl Into<Bytes>) -> Body {
     Full::new(content.into())
         .map_err(|never| match never {})
         .boxed_unsync()
+}
+
+/// The same body, but `poll` takes the frames from it. That may delay or inspect them, and must not
+/// change their length.
+pub(crate) fn polled_by<F>(body: Body, poll: F) -> Body
+where
+    F: FnMut(&mut Body, &mut Context<'_>) -> PolledFrame + Send + Unpin + 'static,
+{
+    PolledBy { body, poll }.boxed_unsync()
+}
+
+struct PolledBy<F> {
+    body: Body,
+    poll: F,
+}
+
+impl<F: FnMut(&mut Body, &mut Context<'_>) -> PolledFrame + Unpin> HttpBody for PolledBy<F> {
+    type Data = Bytes;
+    type Error = BoxError;
+
+    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> PolledFrame {
+        let Self { body, poll } = self.get_mut();
+        poll(body, cx)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
 }
 
 /// The size of a body with `more` bytes in front of it.
@@ -240,18 +275,15 @@ impl Recorded {
     fn poll_whole(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), BodyError>> {
         while !self.ended && !self.is_full() {
             let frame = ready!(self.poll_source(cx)).map_err(BodyError::Broken)?;
-            let length = frame
-                .as_ref()
-                .and_then(Frame::data_ref)
-                .map_or(0, Bytes::len);
+            let length = data_length(frame.as_ref());
             self.source.reserve(length).ok_or(BodyError::OverQuota)?;
         }
         Poll::Ready(Ok(()))
     }
 }
 
-fn lock(recorded: &Mutex<Recorded>) -> MutexGuard<'_, Recorded> {
-    recorded.lock().unwrap_or_else(PoisonError::into_inner)
+fn data_length(frame: Option<&Frame<Bytes>>) -> usize {
+    frame.and_then(Frame::data_ref).map_or(0, Bytes::len)
 }
 
 /// The body of one attempt: the recorded part, then the rest as it arrives.
@@ -267,10 +299,7 @@ impl HttpBody for Replay {
     type Data = Bytes;
     type Error = BoxError;
 
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> PolledFrame {
         if let Some(frame) = self.ahead.pop_front() {
             return Poll::Ready(Some(Ok(frame)));
         }
@@ -282,16 +311,8 @@ impl HttpBody for Replay {
             recorded.waker = Some(cx.waker().clone());
             return Poll::Pending;
         };
-        let data = frame
-            .as_ref()
-            .ok()
-            .and_then(|frame| frame.as_ref()?.data_ref());
-        if recorded.is_full()
-            || recorded
-                .source
-                .reserve(data.map_or(0, Bytes::len))
-                .is_none()
-        {
+        let length = data_length(frame.as_ref().ok().and_then(Option::as_ref));
+        if recorded.is_full() || recorded.source.reserve(length).is_none() {
             recorded.data = None;
         }
         Poll::Ready(frame.map_err(BoxError::from).transpose())

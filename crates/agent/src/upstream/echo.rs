@@ -26,7 +26,7 @@ use memchr::memmem;
 use crate::config::EchoedTokens;
 use crate::error_response::ErrorResponse;
 use crate::upstream::body;
-use crate::upstream::body::{Body, BoxError};
+use crate::upstream::body::{Body, BoxError, PolledFrame};
 use crate::upstream::time_limits::log_cut;
 
 /// Responses contain shorter values by chance, so the detector ignores them.
@@ -343,10 +343,7 @@ impl<B: HttpBody<Data = Bytes, Error = BoxError> + Unpin> HttpBody for WatchedBo
     type Data = Bytes;
     type Error = BoxError;
 
-    fn poll_frame(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
+    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> PolledFrame {
         let this = self.get_mut();
         loop {
             if let Some(trailers) = this.trailers.take() {

@@ -5,18 +5,16 @@
 
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, ready};
 use std::time::Duration;
 
-use bytes::Bytes;
 use http::header::EXPECT;
 use http::{Request, StatusCode};
-use http_body::{Body as HttpBody, Frame, SizeHint};
-use http_body_util::BodyExt as _;
+use http_body::Body as _;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
-use crate::upstream::body::{Body, BoxError};
+use crate::upstream::body::{Body, polled_by};
 
 /// After this time, the body is sent without `100 Continue`, as curl does.
 const CONTINUE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -36,41 +34,16 @@ pub(crate) fn wait_for_continue(mut request: Request<Body>) -> Request<Body> {
         }
     });
 
-    let waiting = Box::pin(async move {
+    let mut waiting = Some(Box::pin(async move {
         let _ = timeout(CONTINUE_TIMEOUT, continued.notified()).await;
-    });
-    request.map(|body| {
-        let waiting = Some(waiting as _);
-        HeldBody { waiting, body }.boxed_unsync()
-    })
-}
+    }));
 
-/// A request body that yields nothing until `waiting` has completed.
-struct HeldBody {
-    waiting: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
-    body: Body,
-}
-
-impl HttpBody for HeldBody {
-    type Data = Bytes;
-    type Error = BoxError;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
-        if let Some(waiting) = &mut self.waiting {
-            ready!(waiting.as_mut().poll(cx));
-            self.waiting = None;
+    let after_waiting = move |body: &mut Body, cx: &mut Context<'_>| {
+        if let Some(unfinished) = &mut waiting {
+            ready!(unfinished.as_mut().poll(cx));
+            waiting = None;
         }
-        Pin::new(&mut self.body).poll_frame(cx)
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
-    }
+        Pin::new(body).poll_frame(cx)
+    };
+    request.map(|body| polled_by(body, after_waiting))
 }

@@ -17,7 +17,7 @@ use hyper::body::Incoming;
 use tokio::time::timeout;
 
 use crate::upstream::body;
-use crate::upstream::body::BoxError;
+use crate::upstream::body::{BoxError, PolledFrame};
 use crate::upstream::http2_pool::BorrowedClient;
 use crate::upstream::lease::{Cut, Lease};
 use crate::upstream::socket::RunningResponse;
@@ -140,7 +140,7 @@ impl ResponseBody {
         self.data_ahead().map(Bytes::len).sum()
     }
 
-    fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
+    fn poll_next(&mut self, cx: &mut Context<'_>) -> PolledFrame {
         if let Some(frame) = self.ahead.pop_front() {
             return Poll::Ready(Some(frame));
         }
@@ -185,10 +185,7 @@ impl HttpBody for ResponseBody {
     type Data = Bytes;
     type Error = BoxError;
 
-    fn poll_frame(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
+    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> PolledFrame {
         let this = self.get_mut();
         if let Some(failure) = this.failure.take() {
             return Poll::Ready(Some(Err(failure)));

@@ -18,7 +18,7 @@ use memchr::memmem;
 
 use super::{ALGORITHM, Signature, TIME_FORMAT};
 use crate::upstream::body;
-use crate::upstream::body::{Body, BoxError};
+use crate::upstream::body::{Body, BoxError, PolledFrame};
 
 /// Maximum size of a chunk in bytes. Its signature is in front of it, so it is buffered.
 const CHUNK_MAX: usize = 16 << 20;
@@ -152,10 +152,7 @@ impl HttpBody for SignedChunks {
     type Data = Bytes;
     type Error = BoxError;
 
-    fn poll_frame(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
+    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> PolledFrame {
         let this = self.get_mut();
         while !this.ended {
             if let Some(chunk) = this.chunk()? {
