@@ -1,8 +1,10 @@
-//! Picks members out of JSON that arrives in pieces, and keeps nothing else.
+//! Picks the members that a `Report` selects out of JSON that arrives in pieces, and keeps nothing
+//! else.
 //!
 //! The input may be one document, a sequence of documents, or server-sent events: text outside of
 //! objects is skipped.
 
+use super::report::{Member, Report};
 use crate::model_api::json_block::{BLOCK_SIZE, Block, in_strings, positions, up_to};
 
 /// Longest name that is recognized, in bytes.
@@ -10,34 +12,22 @@ const NAME_MAX: usize = 40;
 /// Longest value that is passed on, in bytes.
 const VALUE_MAX: usize = 64 << 10;
 
-/// Chooses members, and receives their values. A value has to be an object, a string or a number.
-pub(super) trait MemberSink {
-    /// Identifies a kind of member.
-    type Member: Copy;
-
-    /// `depth` is the number of objects around the member: 1 in a document's own object. Arrays do
-    /// not count.
-    fn select(&self, name: &[u8], depth: usize) -> Option<Self::Member>;
-
-    /// `json` is the text of the value, and may be invalid. Null values may be left out.
-    fn receive(&mut self, member: Self::Member, json: &[u8]);
-}
-
-pub(super) struct MemberScanner<M> {
+#[derive(Default)]
+pub(super) struct MemberScanner {
     is_in_string: bool,
     next_is_escaped: bool,
     /// The number of open objects.
     depth: usize,
     /// The beginning of the last string of the earlier pieces, which is a name if a colon follows.
     earlier_string: Vec<u8>,
-    selected: Option<Selected<M>>,
+    selected: Option<Selected>,
     /// The part of the selected value that was in earlier pieces.
     earlier_value: Vec<u8>,
 }
 
 /// A member whose value is being read.
-struct Selected<M> {
-    member: M,
+struct Selected {
+    member: Member,
     depth: usize,
     /// Where the value begins or continues in the current piece.
     start: usize,
@@ -63,31 +53,18 @@ impl LastString {
     }
 }
 
-impl<M> Default for MemberScanner<M> {
-    fn default() -> Self {
-        Self {
-            is_in_string: false,
-            next_is_escaped: false,
-            depth: 0,
-            earlier_string: Vec::new(),
-            selected: None,
-            earlier_value: Vec::new(),
-        }
-    }
-}
-
-impl<M: Copy> MemberScanner<M> {
-    pub(super) fn feed(&mut self, mut piece: &[u8], sink: &mut impl MemberSink<Member = M>) {
+impl MemberScanner {
+    pub(super) fn feed(&mut self, mut piece: &[u8], report: &mut Report) {
         // No JSON string contains a line break, so such a line was something else, such as a
         // comment between events.
-        while let Some(line_break) = self.scan(piece, sink) {
+        while let Some(line_break) = self.scan(piece, report) {
             *self = Self::default();
             piece = &piece[line_break + 1..];
         }
     }
 
     /// Reads a piece. Stops at a line break inside a string, and returns its position.
-    fn scan(&mut self, piece: &[u8], sink: &mut impl MemberSink<Member = M>) -> Option<usize> {
+    fn scan(&mut self, piece: &[u8], report: &mut Report) -> Option<usize> {
         let mut last_string = LastString::default();
         for offset in (0..piece.len()).step_by(BLOCK_SIZE) {
             let block = Block::at_start_of(&piece[offset..]);
@@ -120,12 +97,12 @@ impl<M: Copy> MemberScanner<M> {
                     b':' if self.depth == 0 => {}
                     b':' => {
                         let name = last_string.after(offset, opening & read, closing & read);
-                        self.begin_value(piece, name, position + 1, sink);
+                        self.begin_value(piece, name, position + 1, report);
                     }
                     b'{' => self.depth += 1,
                     byte => {
                         if self.selected.is_some() {
-                            self.end_value(&piece[..position], sink);
+                            self.end_value(&piece[..position], report);
                         }
                         self.depth = self.depth.saturating_sub(usize::from(byte == b'}'));
                     }
@@ -143,20 +120,14 @@ impl<M: Copy> MemberScanner<M> {
         None
     }
 
-    /// Asks the sink whether it wants the value that begins at `start`.
+    /// Asks the report whether it wants the value that begins at `start`.
     #[inline(always)]
-    fn begin_value(
-        &mut self,
-        piece: &[u8],
-        name: LastString,
-        start: usize,
-        sink: &impl MemberSink<Member = M>,
-    ) {
+    fn begin_value(&mut self, piece: &[u8], name: LastString, start: usize, report: &Report) {
         let member = if name.start == 0 {
             self.keep_string(&piece[..name.end]);
-            sink.select(&self.earlier_string, self.depth)
+            report.select(&self.earlier_string, self.depth)
         } else {
-            sink.select(&piece[name.start..name.end], self.depth)
+            report.select(&piece[name.start..name.end], self.depth)
         };
 
         // Most events of a stream have null for their usage and their stop reason.
@@ -173,7 +144,7 @@ impl<M: Copy> MemberScanner<M> {
     }
 
     /// Passes on the selected value, unless `text` ends inside of it.
-    fn end_value(&mut self, text: &[u8], sink: &mut impl MemberSink<Member = M>) {
+    fn end_value(&mut self, text: &[u8], report: &mut Report) {
         let Some(selected) = self
             .selected
             .take_if(|selected| selected.depth == self.depth)
@@ -181,7 +152,7 @@ impl<M: Copy> MemberScanner<M> {
             return;
         };
         if self.keep_value(&text[selected.start..]) {
-            sink.receive(selected.member, &self.earlier_value);
+            report.receive(selected.member, &self.earlier_value);
         }
     }
 

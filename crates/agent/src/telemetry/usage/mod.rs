@@ -21,7 +21,7 @@ use http::header::CONTENT_TYPE;
 use self::decompress::Decompressor;
 use self::event_stream::EventStream;
 use self::members::MemberScanner;
-use self::report::{Member, Report};
+use self::report::Report;
 use crate::access::models::is_model_call;
 
 /// The ends of the paths of model calls that use no tokens, mostly because they only count them.
@@ -98,7 +98,7 @@ impl UsageScanner {
 #[derive(Default)]
 struct PlainBody {
     event_stream: Option<EventStream>,
-    members: MemberScanner<Member>,
+    members: MemberScanner,
     report: Report,
 }
 

@@ -10,7 +10,6 @@ use serde_json::{Map, Value, json};
 
 use super::ScannedUsage;
 use super::counts::token_usage;
-use super::members::MemberSink;
 
 /// Bedrock's response headers for `InvokeModel`, and the names of the same counts in a stream.
 const BEDROCK_HEADERS: [(&str, &str); 4] = [
@@ -113,13 +112,10 @@ impl Report {
             self.usage.insert(name, value);
         }
     }
-}
-
-impl MemberSink for Report {
-    type Member = Member;
-
+    /// Whether a member matters. `depth` is the number of objects around it: 1 in a document's own
+    /// object. Arrays do not count. Its value has to be an object, a string or a number.
     #[inline(always)]
-    fn select(&self, name: &[u8], depth: usize) -> Option<Member> {
+    pub(super) fn select(&self, name: &[u8], depth: usize) -> Option<Member> {
         Some(match (name, depth) {
             // Streams wrap it in `message` (Anthropic), `response` (OpenAI) or `metadata` (Amazon
             // Nova).
@@ -146,7 +142,8 @@ impl MemberSink for Report {
         })
     }
 
-    fn receive(&mut self, member: Member, json: &[u8]) {
+    /// `json` is the text of the value, and may be invalid. Null values may be left out.
+    pub(super) fn receive(&mut self, member: Member, json: &[u8]) {
         // Every event of some streams has a type, so it is compared without being parsed.
         if let Member::EventType = member {
             match json.trim_ascii() {
@@ -177,11 +174,8 @@ impl MemberSink for Report {
             (Member::EmbeddingStatistics, statistics) => {
                 // Vertex AI may write the count as a floating-point number.
                 if let Some(count) = statistics["token_count"].as_f64() {
-                    self.embedded_tokens = Some(
-                        self.embedded_tokens
-                            .unwrap_or_default()
-                            .saturating_add(count as u64),
-                    );
+                    let sum = self.embedded_tokens.get_or_insert(0);
+                    *sum = sum.saturating_add(count as u64);
                 }
             }
             (Member::Model, Value::String(model)) if !model.is_empty() => {
