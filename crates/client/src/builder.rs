@@ -60,7 +60,7 @@ pub struct Builder {
     /// Which restrictions the program has promised to enforce.
     pub(crate) enforcement: Enforcement,
     max_staleness: Duration,
-    timing: Timing,
+    pub(crate) timing: Timing,
     pub(crate) clock: Arc<dyn Clock>,
     resolver: Arc<dyn Resolve>,
     /// Supplies a new sandbox token after the current one has expired.
@@ -285,7 +285,7 @@ impl Builder {
         if let (None, Some(origin)) = (&source, origin) {
             let (state, clock) = (Arc::downgrade(&state), Arc::clone(&self.clock));
             let (sandbox_token, renewer) =
-                TokenRenewer::new(origin, state, self.timing.attempt, clock, Jitter::random());
+                TokenRenewer::new(origin, state, self.timing.attempt, clock);
             tasks.spawn(renewer.run(self.issuer.clone()));
             replaceable = self.issuer.map(|_| Arc::clone(&sandbox_token));
             source = Some(sandbox_token);
@@ -298,7 +298,6 @@ impl Builder {
             workspace: self.workspace,
             enforcement: self.enforcement,
             replaceable,
-            clock: self.clock,
             cache: NewestBundle::default(),
             endpoints,
             next_failback: Instant::now() + self.timing.failback,

@@ -1,7 +1,7 @@
 //! Errors that name a cause and contain no secret.
 
+use std::io;
 use std::path::Path;
-use std::{fmt, io};
 
 /// Stands for the path in a command, until it is known.
 const FILE: &str = "FILE";
@@ -11,7 +11,8 @@ const PATH_MAX: usize = 4096;
 const RANDOM_MIN: usize = 20;
 
 /// What is wrong with some content, as the end of a sentence that begins with its name.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
 pub struct Problem(String);
 
 impl Problem {
@@ -26,14 +27,6 @@ impl Problem {
         self.0.replace(FILE, &quoted)
     }
 }
-
-impl fmt::Display for Problem {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl std::error::Error for Problem {}
 
 /// For messages such as `cannot read PATH: it is empty`.
 impl From<Problem> for io::Error {

@@ -3,33 +3,24 @@
 //! The files are compared by content at each handshake, so no background task is needed, and one
 //! `ClientConfig` can last as long as the process. Open connections are not affected.
 
+use std::fmt;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::{fmt, io};
+use std::sync::{Arc, Mutex};
 
 use aws_lc_rs::digest::{Context, SHA256};
-use evermint_runtime::external_file;
+use evermint_runtime::{external_file, lock};
 use rustls::client::ResolvesClientCert;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::sign::CertifiedKey;
 use rustls::{DigitallySignedStruct, Error, SignatureScheme};
 
-use crate::{CERTIFICATES_MAX, Problem, certificates, read, shown};
+use crate::{CERTIFICATES_MAX, certificates, read, shown};
 
 type Verifier = Arc<dyn ServerCertVerifier>;
 /// The error of a caller's loading function. It is only logged.
 type LoadError = Box<dyn std::error::Error>;
 type Load<T> = dyn Fn(&[PathBuf]) -> Result<T, LoadError> + Send + Sync;
-
-/// Why a file with CA certificates cannot be used.
-#[derive(Debug, thiserror::Error)]
-enum CaFileError {
-    #[error("cannot read {}: {error}", shown(path))]
-    Unreadable { path: PathBuf, error: io::Error },
-    #[error("{} {}", shown(path), problem.with_path(path))]
-    InvalidContent { path: PathBuf, problem: Problem },
-}
 
 /// Verifies servers with the CA certificates that are in `paths` at the time of the handshake.
 ///
@@ -55,24 +46,17 @@ pub fn reloading_identity<E: Into<LoadError>>(
     paths: Vec<PathBuf>,
     load: impl Fn() -> Result<Arc<CertifiedKey>, E> + Send + Sync + 'static,
 ) -> Arc<dyn ResolvesClientCert> {
-    Arc::new(Reloading::new(
-        first,
-        paths,
-        Box::new(move |_| load().map_err(Into::into)),
-    ))
+    let load = move |_: &[PathBuf]| load().map_err(Into::into);
+    Arc::new(Reloading::new(first, paths, Box::new(load)))
 }
 
-fn read_authorities(paths: &[PathBuf]) -> Result<Vec<CertificateDer<'static>>, CaFileError> {
+fn read_authorities(paths: &[PathBuf]) -> Result<Vec<CertificateDer<'static>>, String> {
     let mut all = Vec::new();
     for path in paths {
-        let bytes = read(path, CERTIFICATES_MAX).map_err(|error| CaFileError::Unreadable {
-            path: path.clone(),
-            error,
-        })?;
-        let found = certificates(&bytes).map_err(|problem| CaFileError::InvalidContent {
-            path: path.clone(),
-            problem,
-        })?;
+        let bytes = read(path, CERTIFICATES_MAX)
+            .map_err(|error| format!("cannot read {}: {error}", shown(path)))?;
+        let found = certificates(&bytes)
+            .map_err(|problem| format!("{} {}", shown(path), problem.with_path(path)))?;
         all.extend(found);
     }
     Ok(all)
@@ -108,7 +92,7 @@ impl<T: Clone> Reloading<T> {
     /// The value for the present content of the files.
     fn current(&self) -> T {
         let digest = self.digest();
-        let mut loaded = self.lock();
+        let mut loaded = lock(&self.loaded);
         if digest.is_some() && digest != loaded.digest {
             match (self.load)(&self.paths) {
                 Ok(value) => {
@@ -129,7 +113,7 @@ impl<T: Clone> Reloading<T> {
 
     /// The value that was loaded last.
     fn last(&self) -> T {
-        self.lock().value.clone()
+        lock(&self.loaded).value.clone()
     }
 
     /// `None` unless all paths are readable regular files. A pipe, as from `<(command)`, can be
@@ -138,20 +122,14 @@ impl<T: Clone> Reloading<T> {
         let mut digest = Context::new(&SHA256);
         for path in &self.paths {
             let file = path.clone();
-            let read_if_regular = move || {
-                file.is_file()
-                    .then(|| read(&file, CERTIFICATES_MAX).ok())
-                    .flatten()
-            };
-            let content = external_file::access_blocking(path, read_if_regular).ok()??;
+            let read_if_regular = move || file.is_file().then(|| read(&file, CERTIFICATES_MAX));
+            let content = external_file::access_blocking(path, read_if_regular)
+                .ok()??
+                .ok()?;
             digest.update(&content.len().to_be_bytes());
             digest.update(&content);
         }
         Some(digest.finish().as_ref().to_vec())
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Loaded<T>> {
-        self.loaded.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

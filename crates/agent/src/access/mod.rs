@@ -221,16 +221,14 @@ impl Meanings<'_> {
         let mut audited = None;
         for method in others.iter().map(String::as_str).chain([&*own]) {
             for (reading, path) in paths {
-                let query = self.query;
-                match (Meaning {
+                let meaning = Meaning {
                     request: self.request,
                     method,
                     path,
                     reading,
-                    query,
-                })
-                .check(sets)
-                {
+                    query: self.query,
+                };
+                match meaning.check(sets) {
                     Some(found) if !found.is_audit => return Some(found),
                     found => audited = audited.or(found),
                 }

@@ -47,16 +47,7 @@ pub(super) fn allows(request: &AccessRequest<'_>, method: &str) -> bool {
         return members.is_some_and(is_query);
     }
     let is_read = if is_lfs_batch(path) {
-        members
-            .and_then(|members| members.text("operation"))
-            .as_deref()
-            == Some("download")
-            && members.is_some_and(|members| {
-                has_only(
-                    members,
-                    &["operation", "objects", "transfers", "ref", "hash_algo"],
-                )
-            })
+        members.is_some_and(is_download)
     } else {
         path.ends_with("/git-upload-pack")
             && request
@@ -104,6 +95,12 @@ fn is_repository(request: &AccessRequest<'_>) -> bool {
             let path = path.get(Reading::Lenient);
             !path.starts_with("/api/") && !path.contains("/api/v4/") && !path.contains("/-/")
         })
+}
+
+/// Whether a request to the batch API of Git LFS only downloads.
+fn is_download(members: &JsonObject) -> bool {
+    let known = ["operation", "objects", "transfers", "ref", "hash_algo"];
+    members.text("operation").as_deref() == Some("download") && has_only(members, &known)
 }
 
 fn has_only(members: &JsonObject, names: &[&str]) -> bool {

@@ -100,11 +100,7 @@ impl<'a> NormalPath<'a> {
             }
         }
 
-        let decoded = if raw.contains('%') {
-            percent_decode_str(raw).decode_utf8()
-        } else {
-            Ok(raw.into())
-        };
+        let decoded = percent_decode_str(raw).decode_utf8();
         let decoded = decoded.map_err(|_| Ambiguity::NotUtf8)?;
         let mut after_percent = decoded.split('%').skip(1);
         if after_percent.any(|rest| is_escape(rest) || rest.starts_with(['u', 'U'])) {
@@ -214,23 +210,17 @@ pub(super) fn other_methods(
         if !name.as_str().starts_with('x') {
             continue;
         }
-        if TARGET_HEADERS
-            .iter()
-            .any(|known| is_named(name.as_str(), known))
-        {
+        if is_one_of(name.as_str(), &TARGET_HEADERS) {
             return Err(Ambiguity::TargetHeader);
         }
-        if METHOD_HEADERS
-            .iter()
-            .any(|known| is_named(name.as_str(), known))
-        {
+        if is_one_of(name.as_str(), &METHOD_HEADERS) {
             add(&String::from_utf8_lossy(value.as_bytes()));
         }
     }
 
     for (name, value) in parameters(query) {
         let name = name.split('[').next().unwrap_or_default().trim();
-        if METHOD_PARAMETERS.iter().any(|known| is_named(name, known)) {
+        if is_one_of(name, &METHOD_PARAMETERS) {
             add(&value);
         }
     }
@@ -244,12 +234,14 @@ pub(super) fn other_methods(
 
 /// Compares the name of a header or parameter as CGI and PHP do: without case, and with `-`, `.`
 /// and `_` as the same character.
-fn is_named(name: &str, known: &str) -> bool {
+fn is_one_of(name: &str, known: &[&str]) -> bool {
     let plain = |b: u8| match b {
         b'-' | b'.' => b'_',
         b => b.to_ascii_lowercase(),
     };
-    name.len() == known.len() && name.bytes().map(plain).eq(known.bytes().map(plain))
+    known.iter().any(|known| {
+        name.len() == known.len() && name.bytes().map(plain).eq(known.bytes().map(plain))
+    })
 }
 
 pub(super) fn upper_case(method: &Method) -> Cow<'_, str> {

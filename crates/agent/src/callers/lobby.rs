@@ -7,8 +7,9 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 
+use evermint_runtime::lock;
 use tokio_util::sync::CancellationToken;
 
 use crate::error_response::ErrorResponse;
@@ -47,7 +48,7 @@ impl Lobby {
             self.arrivals.fetch_add(1, Ordering::Relaxed),
             CancellationToken::new(),
         );
-        let mut waiting = self.waiting();
+        let mut waiting = lock(&self.waiting);
         if waiting.len() >= self.max
             && let Some((_, oldest)) = waiting.pop_first()
         {
@@ -61,10 +62,6 @@ impl Lobby {
             displaced,
         }
     }
-
-    fn waiting(&self) -> MutexGuard<'_, BTreeMap<u64, CancellationToken>> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl Visitor {
@@ -72,7 +69,7 @@ impl Visitor {
     /// if that quota is used up.
     pub(crate) fn admit(&self, quota: &Quota) -> Result<(), ErrorResponse> {
         if self.slot.get().is_none() && self.slot.set(quota.take()?).is_ok() {
-            self.lobby.waiting().remove(&self.number);
+            lock(&self.lobby.waiting).remove(&self.number);
         }
         Ok(())
     }
@@ -80,7 +77,7 @@ impl Visitor {
 
 impl Drop for Visitor {
     fn drop(&mut self) {
-        self.lobby.waiting().remove(&self.number);
+        lock(&self.lobby.waiting).remove(&self.number);
     }
 }
 

@@ -5,13 +5,14 @@
 //! stops when the sandbox loses its access or becomes idle.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use evermint_client::{Client, Error as ClientError, SharedClients};
 use evermint_core::cluster_ca::sha256;
 use evermint_core::secret::Secret;
 use evermint_metrics::Counted;
+use evermint_runtime::lock;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -103,7 +104,7 @@ impl Sandboxes {
         secret: Secret,
     ) -> Result<Arc<AgentState>, ErrorResponse> {
         let key = sha256(secret.expose());
-        let known = self.known().get_mut(&key).map(|entry| {
+        let known = lock(&self.known).get_mut(&key).map(|entry| {
             entry.is_used = true;
             entry.outcome.clone()
         });
@@ -141,7 +142,7 @@ impl Sandboxes {
                 is_used: false,
             }
         };
-        self.known()
+        lock(&self.known)
             .entry(key)
             .or_insert_with(start)
             .outcome
@@ -166,7 +167,7 @@ impl Sandboxes {
         let client = match checked {
             Some(Ok(client)) => client,
             refused => {
-                self.known().remove(&key);
+                lock(&self.known).remove(&key);
                 outcome.send_replace(refused.and_then(Result::err).map(Err));
                 return;
             }
@@ -183,7 +184,7 @@ impl Sandboxes {
         tokio::select! {
             cause = client.ended() => {
                 tracing::info!({ names::SANDBOX } = name, "the sandbox no longer has access: {cause}");
-                self.known().remove(&key);
+                lock(&self.known).remove(&key);
                 state.tasks.abort();
             }
             () = self.remove_when_idle(key, &quota) => {}
@@ -227,7 +228,7 @@ impl Sandboxes {
     async fn remove_when_idle(&self, key: Key, quota: &Quota) {
         loop {
             sleep(IDLE_PERIOD).await;
-            let mut known = self.known();
+            let mut known = lock(&self.known);
             let was_used = known
                 .get_mut(&key)
                 .is_some_and(|entry| std::mem::take(&mut entry.is_used));
@@ -236,10 +237,6 @@ impl Sandboxes {
                 return;
             }
         }
-    }
-
-    fn known(&self) -> MutexGuard<'_, HashMap<Key, Entry>> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -16,7 +16,7 @@ pub(crate) mod google_scopes;
 pub(crate) mod placeholders;
 pub(crate) mod request;
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, UNIX_EPOCH};
 
 use evermint_client::{Credential, LoginRequired, PlainVariable, Snapshot, Token};
 use evermint_core::secret::Secret;
@@ -292,9 +292,7 @@ pub(crate) fn remaining_lifetime(token: Token<'_>) -> Duration {
 
 /// The expiry for an SDK, in seconds since 1970 on the sandbox's clock.
 pub(crate) fn ends_at(token: Token<'_>) -> u64 {
-    let now = SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .unwrap_or_default();
+    let now = UNIX_EPOCH.elapsed().unwrap_or_default();
     (now + remaining_lifetime(token)).as_secs()
 }
 

@@ -3,7 +3,7 @@
 //! The program then calls the cloud's usual host through the proxy, which enforces the rules and
 //! inserts the token. No response of this module contains a live token.
 
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::UNIX_EPOCH;
 
 use evermint_client::placeholder::{as_default, with_tenant};
 use evermint_client::{Credential, Snapshot};
@@ -121,8 +121,7 @@ fn azure_token(snapshot: &Snapshot, request: &MetadataRequest<'_>) -> Response<B
         Err(problem) => return refuse(format!("Identity not found: {problem}; {OWN_AZURE_LOGIN}")),
     };
 
-    let now = SystemTime::now().duration_since(UNIX_EPOCH);
-    let expiry = now.unwrap_or_default() + DEFAULT_LIFETIME;
+    let expiry = UNIX_EPOCH.elapsed().unwrap_or_default() + DEFAULT_LIFETIME;
     let token = json!({
         "access_token": placeholder,
         "expires_in": DEFAULT_LIFETIME.as_secs().to_string(),

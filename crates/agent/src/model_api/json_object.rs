@@ -56,8 +56,7 @@ impl JsonObject {
     }
 
     pub(crate) fn is_true(&self, name: &str) -> bool {
-        let mut values = self.0.iter().filter(|(n, _)| n == name);
-        values.any(|(_, value)| value == "true")
+        self.get(name).is_some_and(|value| value == "true")
     }
 
     pub(crate) fn names(&self) -> impl Iterator<Item = &str> {

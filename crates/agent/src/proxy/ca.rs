@@ -14,13 +14,14 @@
 use std::collections::HashMap;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 use std::{fs, io};
 
 use evermint_core::secret::Secret;
 use evermint_environment::files::{FileError, PublicFiles};
 use evermint_files::{Placement, certificates_pem, write_atomically};
+use evermint_runtime::lock;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, PKCS_ECDSA_P256_SHA256,
@@ -105,7 +106,7 @@ impl Ca {
     /// its names.
     pub(crate) fn leaf(&self, host: &str) -> Option<Arc<CertifiedKey>> {
         let now = SystemTime::now();
-        let mut leaves = self.leaves.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut leaves = lock(&self.leaves);
         if let Some((made, leaf)) = leaves.get(host)
             && now
                 .duration_since(*made)

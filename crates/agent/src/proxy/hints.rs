@@ -4,12 +4,13 @@
 //! line can suggest the options that would allow them.
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
 use evermint_client::{Credential, Snapshot};
 use evermint_core::destinations::{ALLOW_VENDOR_HOSTS, listed};
 use evermint_core::suggest;
 use evermint_core::suggestion::Target;
+use evermint_runtime::lock;
 
 use crate::proxy::target::ProxyTarget;
 
@@ -63,14 +64,14 @@ impl Hints {
             && !host.starts_with('-')
             && host.len() <= ENDPOINT_MAX;
 
-        let mut blocked = self.blocked.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut blocked = lock(&self.blocked);
         if is_plain && blocked.len() < BLOCKED_MAX {
             blocked.insert((cause, host.to_owned()));
         }
     }
 
     pub(crate) fn blocked(&self, cause: BlockedBy) -> Vec<String> {
-        let blocked = self.blocked.lock().unwrap_or_else(PoisonError::into_inner);
+        let blocked = lock(&self.blocked);
         blocked
             .iter()
             .filter(|(by, _)| *by == cause)
@@ -80,7 +81,7 @@ impl Hints {
 
     /// Logs a warning, unless it has been logged before.
     pub(crate) fn warn_once(&self, text: &str) {
-        let mut warned = self.warned.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut warned = lock(&self.warned);
         if warned.len() < HINTS_MAX && warned.insert(text.to_owned()) {
             tracing::warn!("{text}");
         }

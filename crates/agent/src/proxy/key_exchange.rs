@@ -5,7 +5,7 @@
 //! token, and no request leaves the agent. No credential is bound to IAM's host, so any other request
 //! to it is treated like one to any other host.
 
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::UNIX_EPOCH;
 
 use evermint_client::placeholder::as_default;
 use evermint_environment::watsonx::{IAM_HOST, TOKEN};
@@ -61,13 +61,13 @@ pub(super) fn respond(
     }
 
     record.decide(|| format!("answered by the agent with the placeholder of {TOKEN}"));
-    let now = SystemTime::now().duration_since(UNIX_EPOCH);
+
     let token = json!({
         "access_token": placeholder,
         "refresh_token": "not_supported",
         "token_type": "Bearer",
         "expires_in": LIFETIME,
-        "expiration": now.unwrap_or_default().as_secs() + LIFETIME,
+        "expiration": UNIX_EPOCH.elapsed().unwrap_or_default().as_secs() + LIFETIME,
         "scope": "ibm openid",
     });
     Some(json_response(StatusCode::OK, &token))

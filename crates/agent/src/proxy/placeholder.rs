@@ -105,7 +105,9 @@ impl OriginalRequest {
                 )?;
             }
 
-            let checks_bodies = rules_need_body(&snapshot, endpoint, head.uri().path());
+            let path = head.uri().path();
+            let checks_bodies = policies_at(&snapshot, endpoint)
+                .any(|policy| !policy.models.is_empty() || read_code::needs_body(policy, path));
             let checks_mcp = policies_at(&snapshot, endpoint)
                 .any(|policy| access::checks_mcp(policy, head.uri()));
             (
@@ -300,12 +302,6 @@ impl BodyRewrite {
             Self::TokenFields(format) => format.resolve(resolver, body)?.map(Bytes::from),
         })
     }
-}
-
-/// Whether a credential that is bound to `endpoint` has rules that inspect the request body.
-fn rules_need_body(snapshot: &Snapshot, endpoint: &ProxyTarget, path: &str) -> bool {
-    policies_at(snapshot, endpoint)
-        .any(|policy| !policy.models.is_empty() || read_code::needs_body(policy, path))
 }
 
 /// The rules of the credentials that are bound to `endpoint`.

@@ -21,22 +21,18 @@ pub(super) fn add_credential_headers(
 ) -> Result<(), ErrorResponse> {
     for header in route.credential_headers() {
         let describe = |problem: &str| {
-            let CredentialHeader {
-                name,
-                credential_key,
-                ..
-            } = header;
+            let (name, credential_key) = (&header.name, &header.credential_key);
             format!(
                 "route {:?} cannot send {credential_key} in the header {name}: {problem}",
                 route.name()
             )
         };
         let secret = header_secret(route, header).map_err(|problem| {
-            let credential = route
-                .credentials()
-                .find(|c| c.key() == header.credential_key);
-            let why = credential.and_then(|credential| credential.token().usable().err());
-            ErrorResponse::no_token(describe(&problem.to_string()), why.as_ref())
+            let why = match &problem {
+                HeaderSecretError::Unusable(why) => Some(why),
+                HeaderSecretError::NoCredential | HeaderSecretError::NoSingleValue => None,
+            };
+            ErrorResponse::no_token(describe(&problem.to_string()), why)
         })?;
 
         let text = Secret::new([header.prefix.as_bytes(), secret.expose()].concat());

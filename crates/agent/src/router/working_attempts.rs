@@ -1,9 +1,10 @@
 //! Remembers the way of sending a call that an upstream has accepted.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
+use evermint_runtime::lock;
 use tokio::time::Instant;
 
 use crate::router::repair::Repair;
@@ -30,18 +31,14 @@ pub(crate) struct Attempt {
 pub(crate) struct WorkingAttempts(Mutex<HashMap<String, (Attempt, Instant)>>);
 
 impl WorkingAttempts {
-    fn lock(&self) -> MutexGuard<'_, HashMap<String, (Attempt, Instant)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn get(&self, kind: &str) -> Option<Attempt> {
-        let known = self.lock();
+        let known = lock(&self.0);
         let (attempt, since) = known.get(kind)?;
         (since.elapsed() < REMEMBERED_FOR).then(|| attempt.clone())
     }
 
     pub(super) fn set(&self, kind: &str, attempt: &Attempt) {
-        let mut known = self.lock();
+        let mut known = lock(&self.0);
         if known.len() >= REMEMBERED_MAX {
             known.clear();
         }

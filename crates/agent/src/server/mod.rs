@@ -15,6 +15,7 @@ use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use evermint_runtime::open_files;
+use http::Version;
 use http::uri::Scheme;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -26,7 +27,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use self::tls::{ServerTls, Version};
+use self::tls::ServerTls;
 use crate::callers::Served;
 use crate::callers::lobby::{Lobby, Visitor};
 use crate::config::Config;
@@ -314,9 +315,9 @@ impl AgentServer {
         };
         // Some clients offer HTTP/2 to a proxy, and then cannot open a tunnel with it.
         let prefers = if kind == ConnectionKind::Proxy && (self.lobby.is_some() || self.is_remote) {
-            Version::Http1
+            Version::HTTP_11
         } else {
-            Version::Http2
+            Version::HTTP_2
         };
 
         let acceptor = self.tls.acceptor(shown, prefers);

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use http::Version;
 use rustls::ServerConfig;
 use tokio_rustls::TlsAcceptor;
 
@@ -31,20 +32,13 @@ impl ServerTls {
         Self(config)
     }
 
-    /// An acceptor for one connection.
+    /// An acceptor for one connection. It chooses `prefers` if the client offers both versions.
     pub(super) fn acceptor(&self, certificate: HostCertificate, prefers: Version) -> TlsAcceptor {
         let mut config = self.0.clone();
         config.cert_resolver = Arc::new(certificate);
-        if prefers == Version::Http1 {
+        if prefers == Version::HTTP_11 {
             config.alpn_protocols.reverse();
         }
         TlsAcceptor::from(Arc::new(config))
     }
-}
-
-/// The version of HTTP that the agent chooses if a client offers both.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Version {
-    Http1,
-    Http2,
 }

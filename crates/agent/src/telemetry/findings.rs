@@ -4,11 +4,12 @@
 //! its host succeeds, because the run has gone on past it.
 
 use std::collections::BTreeMap;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU8, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use evermint_client::Call;
+use evermint_runtime::lock;
 
 /// The most lines at the end of a run.
 pub const FINDINGS_MAX: usize = 3;
@@ -105,7 +106,7 @@ impl Findings {
     pub(crate) fn add(&self, kind: FindingKind, host: &str, mut finding: Finding) {
         // A text may quote an issuer.
         finding.text = finding.text.replace(char::is_control, " ");
-        let failures = &mut self.events().failures;
+        let failures = &mut lock(&self.events).failures;
         failures.retain(|other| other.kind != kind || other.host != host);
         if failures.len() == EVENTS_MAX {
             failures.remove(0);
@@ -121,12 +122,12 @@ impl Findings {
     /// Notes a tunnel that the agent intercepts.
     pub(crate) fn note_tunnel(&self) {
         self.reach(Reach::Call);
-        self.events().last_call = None;
+        lock(&self.events).last_call = None;
     }
 
     /// Notes the result of a call that started at `began`.
     pub(crate) fn add_call(&self, call: &Call, began: Instant) {
-        let mut events = self.events();
+        let mut events = lock(&self.events);
         let is_unread = call.method == "CONNECT" && call.status < 400;
         if call.status < 400 && !is_unread {
             let is_overcome = |failure: &Failure| failure.host == call.host && failure.at < began;
@@ -142,13 +143,13 @@ impl Findings {
     }
 
     pub(crate) fn last_tokenless_call(&self) -> Option<TokenlessCall> {
-        self.events().last_call.clone()
+        lock(&self.events).last_call.clone()
     }
 
     /// The lines for a program that has failed. `has_tokens` says whether it could have used any.
     pub(crate) fn lines(&self, has_tokens: bool) -> Vec<Finding> {
         let mut newest = BTreeMap::new();
-        for failure in &self.events().failures {
+        for failure in &lock(&self.events).failures {
             if failure.kind != FindingKind::GitChallenge || !self.has_reached(Reach::Token) {
                 newest.insert(failure.kind, failure.finding.clone());
             }
@@ -160,9 +161,5 @@ impl Findings {
         }
         lines.truncate(FINDINGS_MAX);
         lines
-    }
-
-    fn events(&self) -> MutexGuard<'_, Events> {
-        self.events.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -4,12 +4,12 @@
 //! A report to the cluster has running totals and only the newest calls, so that memory stays
 //! bounded in an outage, and a repeated report does no harm.
 
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use evermint_client::{AgentConnection, Call, CallReport, CallTotals, Client, Error};
 use evermint_metrics::IntCounter;
-use evermint_runtime::supervise;
+use evermint_runtime::{lock, supervise};
 use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
@@ -82,10 +82,6 @@ struct Outputs {
     /// Has only the calls that the cluster has not confirmed.
     report: Mutex<CallReport>,
     has_unreported: Notify,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Recorder {

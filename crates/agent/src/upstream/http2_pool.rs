@@ -4,8 +4,9 @@
 //! that take minutes, and one broken connection would cut the calls of all programs. hyper's client
 //! always shares its connection to a host, so this pool lends out whole clients.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
+use evermint_runtime::lock;
 use hyper_util::client::legacy::{Builder, Client};
 
 use crate::upstream::body::Body;
@@ -40,7 +41,7 @@ impl Http2Pool {
     }
 
     pub(super) fn borrow(self: &Arc<Self>) -> BorrowedClient {
-        let idle = self.idle().pop();
+        let idle = lock(&self.idle).pop();
         BorrowedClient {
             client: idle.unwrap_or_else(|| self.builder.build(self.connector.clone())),
             pool: Arc::clone(self),
@@ -48,18 +49,14 @@ impl Http2Pool {
     }
 
     pub(super) fn close_idle(&self) {
-        self.idle().clear();
-    }
-
-    fn idle(&self) -> MutexGuard<'_, Vec<HttpClient>> {
-        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.idle).clear();
     }
 }
 
 impl BorrowedClient {
     /// Keeps the client for another call. Its response must have ended.
     pub(super) fn give_back(self) {
-        let mut idle = self.pool.idle();
+        let mut idle = lock(&self.pool.idle);
         if idle.len() < IDLE_MAX {
             idle.push(self.client);
         }

@@ -17,12 +17,8 @@ pub(crate) struct AllowedNetworks(Vec<IpNetwork>);
 
 impl AllowedNetworks {
     pub(crate) fn new(networks: &[String]) -> Self {
-        Self(
-            networks
-                .iter()
-                .filter_map(|network| network.parse().ok())
-                .collect(),
-        )
+        let valid = networks.iter().filter_map(|network| network.parse().ok());
+        Self(valid.collect())
     }
 
     /// Replaces the host in the request's URL by an allowed address, so that no second DNS lookup

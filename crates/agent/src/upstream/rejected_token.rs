@@ -4,7 +4,7 @@
 //! A token is identified by its provider, the key of its credential, and its generation.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use evermint_client::{Client, Credential, Report, Route, Token};
@@ -13,6 +13,7 @@ use evermint_core::refused_token::CONFIRM_AFTER;
 use evermint_core::suggest;
 use evermint_core::suggestion::Target;
 use evermint_metrics::IntCounter;
+use evermint_runtime::lock;
 use http::Uri;
 use jiff::Timestamp;
 use tokio::time::{Instant, timeout_at};
@@ -61,6 +62,10 @@ impl RejectedToken {
             is_key: token.is_usable_now() && token.remaining_lifetime().is_none(),
             origin: String::new(),
         }
+    }
+
+    fn credential(&self) -> (String, String) {
+        (self.provider.clone(), self.key.clone())
     }
 
     /// Names the upstream. The rest of its URL may contain the token.
@@ -189,7 +194,7 @@ impl RejectedTokens {
         token: &RejectedToken,
         deadline: Option<Instant>,
     ) -> bool {
-        let credential = (token.provider.clone(), token.key.clone());
+        let credential = token.credential();
         let mut report = Reported {
             generation: token.generation,
             at: Instant::now(),
@@ -202,7 +207,7 @@ impl RejectedTokens {
             return false;
         }
         let was_stuck = {
-            let mut reported = self.reported();
+            let mut reported = lock(&self.reported_tokens);
             let known = reported.get(&credential);
             let known = known.filter(|known| known.generation == token.generation);
             match known {
@@ -229,7 +234,7 @@ impl RejectedTokens {
             let (outcome, remedy) = client
                 .report_for_remedy(&token.provider, &token.key, generation, &token.origin)
                 .await?;
-            self.remedies().insert(credential.clone(), remedy);
+            lock(&self.remedies).insert(credential.clone(), remedy);
             Ok::<_, evermint_client::Error>(outcome)
         };
         let answer = timeout_at(self.until(deadline), answer).await;
@@ -244,11 +249,11 @@ impl RejectedTokens {
                 }
                 report.replacement_expected = false;
                 report.limited_until = end_of_rate_limit(outcome);
-                self.reported().insert(credential, report);
+                lock(&self.reported_tokens).insert(credential, report);
             }
             // The next call reports it again. A new token may arrive anyway.
             Ok(Err(_)) | Err(_) => {
-                self.reported().remove(&credential);
+                lock(&self.reported_tokens).remove(&credential);
             }
         }
         report.replacement_expected
@@ -260,11 +265,8 @@ impl RejectedTokens {
         client: &Client,
         token: RejectedToken,
     ) -> Option<impl Future<Output = ()> + use<>> {
-        let credential = (token.provider.clone(), token.key.clone());
-        let mut acceptances = self
-            .acceptances
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let credential = token.credential();
+        let mut acceptances = lock(&self.acceptances);
         if acceptances
             .get(&credential)
             .is_some_and(|at| at.elapsed() < REPORT_INTERVAL)
@@ -284,32 +286,21 @@ impl RejectedTokens {
 
     /// What the cluster has advised after the last report about the token's credential.
     pub(super) fn remedy(&self, token: &RejectedToken) -> Option<String> {
-        let credential = (token.provider.clone(), token.key.clone());
-        self.remedies().get(&credential)?.clone()
+        lock(&self.remedies).get(&token.credential())?.clone()
     }
 
     /// The end of the rate limit, if that kept the cluster from replacing this token.
     pub(super) fn limited_until(&self, token: &RejectedToken) -> Option<Timestamp> {
-        let credential = (token.provider.clone(), token.key.clone());
-        let report = *self.reported().get(&credential)?;
+        let report = *lock(&self.reported_tokens).get(&token.credential())?;
         report
             .limited_until
             .filter(|_| report.generation == token.generation)
-    }
-
-    fn remedies(&self) -> MutexGuard<'_, HashMap<(String, String), Option<String>>> {
-        self.remedies.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The end of a wait that begins now.
     fn until(&self, deadline: Option<Instant>) -> Instant {
         let until = Instant::now() + self.bound;
         deadline.map_or(until, |deadline| deadline.min(until))
-    }
-
-    fn reported(&self) -> MutexGuard<'_, HashMap<(String, String), Reported>> {
-        let reported = self.reported_tokens.lock();
-        reported.unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -5,9 +5,10 @@
 //! the key only if the API refuses that.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use evermint_runtime::lock;
 use http::header::USER_AGENT;
 use http::{Request, Uri};
 use tokio::time::Instant;
@@ -30,7 +31,7 @@ pub(crate) struct Probes(Mutex<HashMap<Uri, Instant>>);
 impl Probes {
     /// Records a probe of `url`. Returns false if it is not due.
     fn begin(&self, url: &Uri) -> bool {
-        let mut recent = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut recent = lock(&self.0);
         recent.retain(|_, at| at.elapsed() < PROBE_INTERVAL);
         if recent.len() >= PROBES_MAX || recent.contains_key(url) {
             return false;
@@ -40,8 +41,7 @@ impl Probes {
     }
 
     fn forget(&self, url: &Uri) {
-        let mut recent = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        recent.remove(url);
+        lock(&self.0).remove(url);
     }
 }
 

@@ -132,21 +132,18 @@ impl BundleContent {
         });
         let plain = self.bundle.plain.iter();
         let plain = plain.map(|p| (p.key.as_str(), p.value.as_str()));
-        let fields = self.credentials.iter().flat_map(|credential| {
+        let mut placeholders = before.installed(self.bundle.environment_revision, given, plain);
+
+        for credential in &self.credentials {
             let mut rules = self.bundle.api_rules.iter();
             let rules = rules.find(|rules| rules.provider == credential.provider);
-            let variables = credential.variables.iter();
-            variables.filter_map(move |v| Some((v.key.as_str(), &rules?.token_fields[..])))
-        });
-        let attached = self.credentials.iter().flat_map(|c| {
-            c.variables
-                .iter()
-                .map(|v| (v.key.as_str(), c.provider_id.as_deref()))
-        });
-        before
-            .installed(self.bundle.environment_revision, given, plain)
-            .with_token_fields(fields)
-            .with_lasting_handles(&self.bundle.sandbox, attached)
+            let fields = rules.map(|rules| &rules.token_fields[..]);
+            let provider_id = credential.provider_id.as_deref();
+            for variable in &credential.variables {
+                placeholders.attach(&self.bundle.sandbox, provider_id, &variable.key, fields);
+            }
+        }
+        placeholders
     }
 }
 

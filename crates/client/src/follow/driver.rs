@@ -8,7 +8,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use evermint_core::port::Clock;
 use evermint_core::time::{MonoMs, millis};
 use evermint_failpoint::{Defect, has_defect};
 use evermint_proto::v1;
@@ -55,7 +54,6 @@ pub(crate) struct Driver {
     /// The token with which the sandbox logs in, if a new one can be obtained after it has expired.
     /// Its expiry then does not drop the bundle.
     pub(crate) replaceable: Option<Arc<CurrentToken>>,
-    pub(crate) clock: Arc<dyn Clock>,
     pub(crate) cache: NewestBundle,
     pub(crate) endpoints: Endpoints,
     pub(crate) scheduler: Scheduler,
@@ -173,7 +171,6 @@ impl Driver {
             request: self.request(),
             opens_stream,
             enforcement: self.enforcement,
-            wait: self.connections.timing.attempt,
         };
         Some(attempt.start(&self.connections))
     }
@@ -433,7 +430,7 @@ impl Driver {
             return Err(CallFailure::transient(RejectedUpdate::AccessEnded));
         }
 
-        let received = self.clock.read().boot;
+        let received = self.connections.clock.read().boot;
         let arrival = match sent {
             Some(sent) => Arrival::Answer { sent, received },
             None => Arrival::Message { received },

@@ -103,7 +103,6 @@ pub(crate) struct Move {
     pub(crate) request: v1::WatchBundleRequest,
     pub(crate) opens_stream: bool,
     pub(crate) enforcement: Enforcement,
-    pub(crate) wait: Duration,
 }
 
 /// The result of an attempt.
@@ -135,11 +134,12 @@ impl Move {
     /// Asks all candidates at once, from the first poll on. Returns the first conclusive offer, or
     /// else the last failure.
     pub(crate) fn start(self, connections: &Connections) -> BoxFuture<'static, Offer> {
+        let wait = connections.timing.attempt;
         let mut offer = Offer {
             reason: self.reason,
             target: self.candidates[0].0,
             known_revision: self.request.known_revision.clone(),
-            answer: Err(CallFailure::silent(self.wait)),
+            answer: Err(CallFailure::silent(wait)),
         };
         let mut asking = FuturesUnordered::new();
         for (target, channel) in self.candidates.iter().cloned() {
@@ -157,7 +157,7 @@ impl Move {
                 }
             };
             // After the time limit, the offer has the last failure.
-            let _ = timeout(self.wait, search).await;
+            let _ = timeout(wait, search).await;
             offer
         })
     }

@@ -123,7 +123,6 @@ impl TokenRenewer {
         state: Weak<ClientState>,
         renewal_timeout: Duration,
         clock: Arc<dyn Clock>,
-        jitter: Jitter,
     ) -> (Arc<CurrentToken>, Self) {
         let current = Arc::new(CurrentToken::default());
         let mut renewer = Self {
@@ -133,7 +132,7 @@ impl TokenRenewer {
             state,
             renewal_timeout,
             clock,
-            jitter,
+            jitter: Jitter::random(),
             renew_at: MonoMs(0),
             write_at: None,
             logged: None,

@@ -158,38 +158,25 @@ impl Placeholders {
         }
     }
 
-    /// Allows variables in these fields of request bodies.
-    pub(crate) fn with_token_fields<'a>(
-        mut self,
-        fields: impl IntoIterator<Item = (&'a str, &'a [String])>,
-    ) -> Self {
-        for (key, fields) in fields {
-            if let Some(entry) = self.entries.get_mut(key) {
-                entry.token_fields = fields.to_vec();
-            }
-        }
-        self
-    }
-
-    /// Gives variables, each with the id of its provider, handles that depend on nothing
-    /// else. So all readers of the sandbox agree on them.
-    pub(crate) fn with_lasting_handles<'a>(
-        mut self,
+    /// Allows the variable `key` in these `token_fields` of request bodies, and gives it a handle that
+    /// depends only on the arguments. So all readers of the sandbox agree on it.
+    pub(crate) fn attach(
+        &mut self,
         sandbox: &str,
-        variables: impl IntoIterator<Item = (&'a str, Option<&'a str>)>,
-    ) -> Self {
-        for (key, id) in variables {
-            let Some(entry) = self.entries.get_mut(key) else {
-                continue;
-            };
-            let handle = |provider: &str| {
-                hex::encode(sha256(
-                    format!("evermint-attachment-v1 {sandbox} {provider} {key}").as_bytes(),
-                ))
-            };
-            entry.by_provider_id = id.map(handle);
+        provider_id: Option<&str>,
+        key: &str,
+        token_fields: Option<&[String]>,
+    ) {
+        let Some(entry) = self.entries.get_mut(key) else {
+            return;
+        };
+        if let Some(fields) = token_fields {
+            entry.token_fields = fields.to_vec();
         }
-        self
+        entry.by_provider_id = provider_id.map(|provider| {
+            let attachment = format!("evermint-attachment-v1 {sandbox} {provider} {key}");
+            hex::encode(sha256(attachment.as_bytes()))
+        });
     }
 
     /// The placeholders after the sandbox was deleted. Names that were secret stay reserved.
@@ -402,12 +389,8 @@ impl StoreEntry {
         let same_source = before.filter(|before| {
             *before.identity == *given.identity && before.handle.as_deref() == given.handle
         });
-        let mut values = same_source
-            .map(|before| before.values.clone())
-            .unwrap_or_default();
-        let mut issued = same_source
-            .map(|before| before.issued.clone())
-            .unwrap_or_default();
+        let mut values = same_source.map_or_default(|before| before.values.clone());
+        let mut issued = same_source.map_or_default(|before| before.issued.clone());
 
         if let Some((secret, generation)) = given.value {
             let newest = values.last().filter(|newest| {

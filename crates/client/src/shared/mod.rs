@@ -52,8 +52,6 @@ pub struct AgentConnection {
 struct Hub {
     settings: Builder,
     login: Arc<AgentLogin>,
-    /// The timeout of a call.
-    attempt: Duration,
     store: RwLock<Store>,
     contact: watch::Sender<Contact>,
     recent_reports: Mutex<RecentReports>,
@@ -91,7 +89,7 @@ impl Hub {
             source: Some(self.login_with(secret)),
             sandbox: String::new(),
             workspace: String::new(),
-            bound: self.attempt,
+            bound: self.settings.timing.attempt,
         })
     }
 }
@@ -110,7 +108,6 @@ impl SharedClients {
             assembled,
             settings,
             login: Arc::new(login),
-            attempt: connections.timing.attempt,
             store: RwLock::default(),
             contact: watch::Sender::default(),
             recent_reports: Mutex::default(),

@@ -184,13 +184,10 @@ impl Store {
         for mirror in self.mirrors.values() {
             mirror.wish((self.last_id, Some(Arc::clone(&secret))));
         }
+        let ended = self.ends.get(&sha256(secret.expose()));
         let admission = Admission {
             known: self.highest_known(),
-            ended: self
-                .ends
-                .get(&sha256(secret.expose()))
-                .copied()
-                .unwrap_or_default(),
+            ended: ended.copied().unwrap_or_default(),
         };
         self.waiting.insert(self.last_id, admission);
         let sandbox = Sandbox {

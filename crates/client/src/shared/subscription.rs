@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use evermint_assembly::{SECRET_MAX, assemble};
@@ -10,6 +10,7 @@ use evermint_core::cluster_ca::sha256;
 use evermint_core::id::Position;
 use evermint_core::secret::Secret;
 use evermint_proto::v1;
+use evermint_runtime::lock;
 use prost::Message as _;
 use tokio::sync::{OnceCell, mpsc, watch};
 use tokio::time::{Instant, sleep_until};
@@ -62,7 +63,7 @@ pub(super) async fn drop_bundles(mut assembled: mpsc::UnboundedReceiver<Assemble
     while let Some((at, last_read)) = assembled.recv().await {
         sleep_until(at + BUNDLE_AGE_MAX).await;
         if let Some(last_read) = last_read.upgrade() {
-            let mut last = last_read.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut last = lock(&last_read);
             if last.source.is_some() {
                 (last.epoch, last.snapshot) = (None, Arc::new(last.snapshot.without_bundle()));
             }
@@ -97,10 +98,7 @@ impl Subscription {
     }
 
     pub(crate) fn snapshot(&self) -> Arc<Snapshot> {
-        let mut last = self
-            .last_read
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut last = lock(&self.last_read);
         let found = {
             let store = self.agent.hub.read();
             if last.epoch.replace(store.epoch) == Some(store.epoch) {
@@ -204,8 +202,7 @@ impl Subscription {
 
         let key = sha256(&[&sha256(value.expose())[..], &request.encode_to_vec()].concat());
         let answer = {
-            let recent = self.agent.hub.recent_reports.lock();
-            let mut recent = recent.unwrap_or_else(PoisonError::into_inner);
+            let mut recent = lock(&self.agent.hub.recent_reports);
             recent.retain(|_, (at, answer)| {
                 at.elapsed() < REPORT_AGE_MAX || Arc::strong_count(answer) > 1
             });

@@ -35,7 +35,7 @@ pub(crate) struct Messages {
     pub(super) is_batch: bool,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Message {
     /// `None` for a client's response to a request of the server.
     pub(super) method: Option<String>,
@@ -129,9 +129,8 @@ impl Message {
         let is_json_rpc = object.has("jsonrpc");
         if !object.has("method") {
             return Ok(Self {
-                method: None,
-                tool: None,
                 is_json_rpc,
+                ..Self::default()
             });
         }
 
@@ -141,11 +140,7 @@ impl Message {
             return Err("the method has an unusual spelling");
         }
 
-        let tool = if method == CALL {
-            Some(tool_name(object)?)
-        } else {
-            None
-        };
+        let tool = (method == CALL).then(|| tool_name(object)).transpose()?;
         Ok(Self {
             method: Some(method),
             tool,
