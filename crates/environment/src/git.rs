@@ -5,11 +5,13 @@
 //! helper returns the credential's placeholder as the password, and the agent replaces that with
 //! the real token.
 
+use std::collections::BTreeMap;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use evermint_client::Snapshot;
 
-use crate::variables::Variables;
+use crate::variables::{Variables, placeholders};
 
 /// Configuration as from `git -c`, which takes precedence over all files. It is one variable,
 /// unlike `GIT_CONFIG_COUNT`: agents that hide variables named `*KEY*` from their tools would break
@@ -122,12 +124,11 @@ pub(crate) fn configure_by_file(variables: &mut Variables, snapshot: &Snapshot, 
     }
 }
 
-/// The hosts at which git gets a token, with their ports unless those are 443.
-pub(crate) fn hosts(variables: &mut Variables, snapshot: &Snapshot) -> Vec<String> {
-    logins(variables, snapshot)
-        .into_iter()
-        .map(|login| login.host)
-        .collect()
+/// The hosts at which git gets a token of the sandbox, with their ports unless those are 443.
+pub fn git_hosts(snapshot: &Snapshot) -> Vec<String> {
+    let mut variables = Variables::new(BTreeMap::new(), placeholders(snapshot));
+    let logins = logins(&mut variables, snapshot);
+    logins.into_iter().map(|login| login.host).collect()
 }
 
 /// One login for each host. Also sets the variable from which gh takes the token of an Enterprise

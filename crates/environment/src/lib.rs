@@ -38,8 +38,8 @@ pub mod watsonx;
 
 pub use changes::{DECISIONS, log_changes};
 pub use default_credentials::GOOGLE_EXCHANGE_PATH;
-pub use git::ssh_prefixes;
-pub use local::{LocalAgent, ProgramSettings, git_hosts};
+pub use git::{git_hosts, ssh_prefixes};
+pub use local::{LocalAgent, ProgramSettings};
 pub use own_secrets::concealed_variables;
 pub use remote::{RemoteAgent, write_program_files};
 pub use rivals::{rival_switches, rival_variables};

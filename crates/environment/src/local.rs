@@ -145,9 +145,3 @@ fn routed_hosts(variables: &Variables, snapshot: &Snapshot) -> Vec<&'static str>
     }
     hosts
 }
-
-/// The git hosting services for which the sandbox has a credential.
-pub fn git_hosts(snapshot: &Snapshot) -> Vec<String> {
-    let mut variables = Variables::new(BTreeMap::new(), placeholders(snapshot));
-    git::hosts(&mut variables, snapshot)
-}

@@ -111,6 +111,13 @@ impl Project {
         self.read.iter().chain(self.writable_paths())
     }
 
+    /// The paths of `--read` that are in the project, relative to its root.
+    pub(crate) fn read_inside(&self) -> impl Iterator<Item = &Path> {
+        self.read
+            .iter()
+            .flat_map(|path| path.strip_prefix(&self.root))
+    }
+
     fn writable_paths(&self) -> impl Iterator<Item = &PathBuf> {
         self.write.iter().chain(&self.kept_home).chain([&self.root])
     }
@@ -281,12 +288,8 @@ fn borrowed_objects(repository: &Path) -> impl Iterator<Item = PathBuf> {
     let objects = repository.join("objects");
     let alternates = read_regular(&objects.join("info/alternates")).unwrap_or_default();
     let alternates = String::from_utf8_lossy(&alternates);
-    Vec::from_iter(
-        alternates
-            .lines()
-            .map(|line| resolve(&objects.join(line)).real),
-    )
-    .into_iter()
+    let real = |line| resolve(&objects.join(line)).real;
+    Vec::from_iter(alternates.lines().map(real)).into_iter()
 }
 
 fn borrowed_objects_problem(borrowed: &Path) -> String {

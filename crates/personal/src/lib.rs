@@ -86,7 +86,7 @@ impl UpArgs {
             return Err(process::become_replica(&replica, &change.options));
         }
 
-        if change.is_empty()
+        if !change.has_new_options
             && let Some(addresses) = process::wait_for_running(&replica, &wanted).await?
         {
             report(&replica, "is already running", &addresses, client.output)?;
@@ -216,7 +216,7 @@ async fn restart(replica: &ReplicaDirectory, change: &SettingsChange) -> Result<
     change.save()?;
 
     let started = process::start(replica, &change.options).await;
-    if started.is_err() && !replica.is_running() && !change.is_empty() {
+    if started.is_err() && !replica.is_running() && change.has_new_options {
         change.revert()?;
         if was_running && process::start(replica, &[]).await.is_ok() {
             note("the local replica is running again with its previous settings");

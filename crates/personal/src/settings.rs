@@ -144,8 +144,9 @@ pub(super) struct SettingsChange {
     before: String,
     /// Its text with the change.
     after: String,
-    /// Whether a flag differs from its saved value.
-    has_new_options: bool,
+    /// Whether a flag differs from its saved value, so that a running replica has to restart.
+    /// Even without that, `save` may have to write its current address.
+    pub(super) has_new_options: bool,
     /// The names of the settings on the command line.
     pub(super) options: Vec<String>,
 }
@@ -216,12 +217,6 @@ impl SettingsChange {
             has_new_options,
             options,
         })
-    }
-
-    /// Whether a running replica can keep running. `save` may still have to write its current
-    /// address.
-    pub(super) fn is_empty(&self) -> bool {
-        !self.has_new_options
     }
 
     pub(super) fn save(&self) -> Result<()> {

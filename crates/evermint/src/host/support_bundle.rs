@@ -141,11 +141,7 @@ fn without_secrets(settings: &Settings) -> Result<Value> {
         }
     }
     let commands = settings["exec_commands"].as_object();
-    let names: Vec<String> = commands
-        .into_iter()
-        .flatten()
-        .map(|(name, _)| name.clone())
-        .collect();
+    let names = commands.map_or_default(|commands| Vec::from_iter(commands.keys().cloned()));
     settings["exec_commands"] = json!(names);
     Ok(settings)
 }

@@ -54,11 +54,7 @@ pub(super) fn users_rules(
         }
     }
 
-    for path in project
-        .read
-        .iter()
-        .flat_map(|path| path.strip_prefix(&project.root))
-    {
+    for path in project.read_inside() {
         rules.push('/');
         for character in path.to_string_lossy().chars() {
             if "\\*?[ ".contains(character) {

@@ -93,11 +93,8 @@ impl PrivateClone {
             })?;
         }
 
-        let read = project.read.iter().flat_map(|path| path.strip_prefix(root));
-        let mount_points = read
-            .map(|path| dir.join(path))
-            .filter(|path| !path.exists())
-            .collect();
+        let read = project.read_inside().map(|path| dir.join(path));
+        let mount_points = read.filter(|path| !path.exists()).collect();
 
         let rules = ignore::users_rules(&origin, project, settings, mounts, warn);
         ignore::set_rules(&dir, &rules).map_err(|error| {
@@ -209,11 +206,7 @@ impl PrivateClone {
 /// Makes the clone in `dir` ready for a run, whatever an earlier command has left in it.
 fn prepare(dir: &Path, project: &Project) -> Result<(), Error> {
     // bubblewrap would follow a link, and create the mount point somewhere else.
-    for path in project
-        .read
-        .iter()
-        .flat_map(|path| path.strip_prefix(&project.root))
-    {
+    for path in project.read_inside() {
         if let Some((link, _)) = resolve(&dir.join(path)).links.first() {
             return Err(failed(format!(
                 "{link:?} is a link, so --read cannot add {} to the clone; remove the link, or leave out the option",

@@ -1,6 +1,5 @@
 //! Names the clones in the user's state directory, and keeps two runs from using the same one.
 
-use std::fmt;
 use std::fs::{File, TryLockError};
 use std::hash::{BuildHasher as _, RandomState};
 use std::path::{Path, PathBuf};
@@ -19,7 +18,7 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(3);
 const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The name of a clone within its project. It is safe in a path, a branch name and a shell.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, derive_more::Display)]
 pub struct CloneName(String);
 
 /// A text that is not a [`CloneName`].
@@ -54,12 +53,6 @@ impl FromStr for CloneName {
         is_valid
             .then(|| Self(text.to_owned()))
             .ok_or(InvalidCloneName)
-    }
-}
-
-impl fmt::Display for CloneName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
     }
 }
 

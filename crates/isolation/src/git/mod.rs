@@ -73,20 +73,11 @@ impl Git {
         Ok(command)
     }
 
-    fn config(&self, dir: &Path) -> io::Result<Command> {
-        let mut command = self.command(dir)?;
-        command.arg("config");
-        Ok(command)
-    }
-
     /// Lists the settings from all files, with conditional includes evaluated for the checkout at
     /// `root`.
     pub(crate) fn active_settings(&self, root: &Path) -> io::Result<Vec<ActiveSetting>> {
-        let listing =
-            output(
-                self.config(root)?
-                    .args(["--list", "--null", "--show-scope", "--show-origin"]),
-            )?;
+        let list = ["--list", "--null", "--show-scope", "--show-origin"];
+        let listing = output(self.command(root)?.arg("config").args(list))?;
         let fields: Vec<_> = listing.split_terminator('\0').collect();
 
         let settings = fields
@@ -142,12 +133,8 @@ impl Git {
     }
 
     fn on_file(&self, file: &Path, arguments: &[&str]) -> io::Result<String> {
-        output(
-            self.config(Path::new("/"))?
-                .arg("--file")
-                .arg(file)
-                .args(arguments),
-        )
+        let mut git = self.command(Path::new("/"))?;
+        output(git.args(["config", "--file"]).arg(file).args(arguments))
     }
 
     fn temporary(&self, text: &[u8]) -> io::Result<NamedTempFile> {

@@ -171,8 +171,7 @@ impl Configs {
             .unwrap_or_else(|error| Review {
                 content: accepted,
                 reverted: Some(format!("changes that could not be checked ({error})")),
-                reported: None,
-                required: None,
+                ..Review::default()
             });
 
         if let Some(keys) = review.required {
@@ -217,9 +216,7 @@ impl Configs {
         if content == accepted {
             return Ok(Review {
                 content,
-                reverted: None,
-                reported: None,
-                required: None,
+                ..Review::default()
             });
         }
 
@@ -261,6 +258,7 @@ impl Configs {
 }
 
 /// The result of checking a configuration file.
+#[derive(Default)]
 struct Review {
     /// What the file should contain.
     content: Vec<u8>,

@@ -1,13 +1,12 @@
 //! The name or IP address of a host.
 
-use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
 
 use rustls::pki_types::DnsName;
 
 /// A DNS name in lower case, or an IP address. It is safe as a file name and in a shell script.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
 pub(super) struct Host(String);
 
 impl Host {
@@ -56,11 +55,5 @@ impl FromStr for Host {
         } else {
             Ok(Self(name))
         }
-    }
-}
-
-impl fmt::Display for Host {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
     }
 }
