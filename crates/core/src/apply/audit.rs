@@ -145,12 +145,8 @@ impl Tx<'_> {
             ReadSecret::TaskBundle => ("read-bundle", Trail::Routine),
         };
         let event = change(name, &command.object);
-        self.append(
-            trail,
-            self.by.cloned(),
-            event,
-            Some(command.involved.clone()),
-        );
+        let involved = command.involved.clone();
+        self.append(trail, self.by.cloned(), event, Some(involved));
         Ok(Done::Ok)
     }
 
@@ -186,28 +182,19 @@ impl Tx<'_> {
 
     /// Records that `command` changed `object`, with the providers of the running command.
     pub(super) fn audit_change(&mut self, command: &str, object: impl std::fmt::Display) {
-        self.append(
-            self.trail_of(command),
-            self.by.cloned(),
-            change(command, object),
-            self.involved.clone(),
-        );
+        self.audit_involving(self.involved.clone(), command, object);
     }
 
     /// Like [`audit_change`](Self::audit_change), but the handler passes the providers and the user
     /// that the record concerns.
     pub(super) fn audit_involving(
         &mut self,
-        involved: Involved,
+        involved: impl Into<Option<Involved>>,
         command: &str,
         object: impl std::fmt::Display,
     ) {
-        self.append(
-            self.trail_of(command),
-            self.by.cloned(),
-            change(command, object),
-            Some(involved),
-        );
+        let (trail, event) = (self.trail_of(command), change(command, object));
+        self.append(trail, self.by.cloned(), event, involved.into());
     }
 
     /// Records an event that concerns all providers of a sandbox.
@@ -216,11 +203,8 @@ impl Tx<'_> {
             self.note_operators_change();
         }
         let involved = Involved::from_sandbox(self.state, sandbox, &sandbox.providers);
-        self.audit_involving(
-            involved,
-            command,
-            format_args!("{}/{}", sandbox.workspace, sandbox.name),
-        );
+        let object = format_args!("{}/{}", sandbox.workspace, sandbox.name);
+        self.audit_involving(involved, command, object);
     }
 
     fn trail_of(&self, command: &str) -> Trail {
@@ -292,6 +276,7 @@ impl Tx<'_> {
             self.note_operators_change();
         }
 
+        let involved = involved.filter(|_| self.state.has(Feature::InvolvedRecords));
         let head = self.state.meta.head(trail);
         let record = AuditRecord {
             number,
@@ -304,11 +289,7 @@ impl Tx<'_> {
             event,
             previous: head.digest,
             trail,
-            involved: if self.state.has(Feature::InvolvedRecords) {
-                involved.map(Box::new)
-            } else {
-                None
-            },
+            involved: involved.map(Box::new),
         };
 
         match trail {

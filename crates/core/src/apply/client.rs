@@ -197,10 +197,8 @@ impl Tx<'_> {
             client.expiry_changed_at = self.stamp.at;
         }
 
-        self.audit_change(
-            "update-client",
-            format_args!("{}/{}", client.workspace, client.name),
-        );
+        let object = format!("{}/{}", client.workspace, client.name);
+        self.audit_change("update-client", object);
         self.put_client(client);
 
         // This affects only the derived credentials that have no user left.

@@ -53,18 +53,15 @@ pub(super) fn in_command(state: &State, command: &Command) -> Option<Involved> {
             for binding in &c.add_credentials {
                 involved.add(state, binding.provider);
             }
-            involved.add_selection(
-                state,
-                &changed_labels(stored.config.selector(), &c.labels).ok()?,
-            );
+            let selection = changed_labels(stored.config.selector(), &c.labels).ok()?;
+            involved.add_selection(state, &selection);
             Some(involved)
         }
 
-        Command::ImportProfiles(c) => profiles(
-            state,
-            &c.scope,
-            &Vec::from_iter(c.profiles.iter().map(|p| &p.id)),
-        ),
+        Command::ImportProfiles(c) => {
+            let ids = Vec::from_iter(c.profiles.iter().map(|p| &p.id));
+            profiles(state, &c.scope, &ids)
+        }
         Command::UpdateProfile(c) => profiles(state, &c.scope, &[&c.profile.id]),
         Command::DeleteProfile(c) => profiles(state, &c.scope, &[&c.id]),
         Command::AssignSet(c) => declared_object(state, &c.object),

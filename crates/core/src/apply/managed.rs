@@ -45,13 +45,10 @@ impl Tx<'_> {
                 .map(|p| Key::Profile(c.scope.clone(), p.id.clone()))
                 .collect(),
             Command::SetRoute(c) => {
-                let route = self
-                    .state
-                    .routes
-                    .get(&(c.workspace.clone(), c.name.clone()));
+                let key = (c.workspace.clone(), c.name.clone());
 
                 // The same command also updates routes, and an existing route keeps its set.
-                let new = route.filter(|r| r.version == 1);
+                let new = self.state.routes.get(&key).filter(|r| r.version == 1);
                 Vec::from_iter(new.map(|r| Key::Route(r.workspace.clone(), r.name.clone())))
             }
             Command::CreateSandbox(c) => vec![Key::Sandbox(c.id)],

@@ -43,7 +43,9 @@ use self::rollback::Savepoint;
 use crate::audit::Origin;
 use crate::command::{Answer, Command, Done, Kind, Outcome, Proposal, Refusal};
 use crate::credential::{Credential, Refresh, Value};
-use crate::id::{CredentialId, Position, ProviderId, RequestId};
+use crate::id::{
+    CredentialId, Position, ProviderId, ReplicaId, RequestId, SessionId, ShardEpoch, ShardId,
+};
 use crate::involved::Involved;
 use crate::provider::{Provider, Sandbox};
 use crate::record::Key;
@@ -400,6 +402,12 @@ impl Tx<'_> {
         Some(())
     }
 
+    /// Whether `shard` is assigned to this replica and session, in this epoch.
+    fn is_assigned(&self, shard: ShardId, to: (ReplicaId, SessionId, ShardEpoch)) -> bool {
+        let assignment = self.state.shards.get(&shard);
+        assignment.is_some_and(|a| (a.replica, a.session, a.epoch) == to)
+    }
+
     /// The real time of this command, for records of what happened.
     fn date(&self) -> CalendarMs {
         self.state.date(self.stamp.at)
@@ -509,6 +517,14 @@ fn check_version(kind: Kind, current: u64, expected: Option<u64>) -> Result<(), 
     match expected {
         Some(expected) if expected != current => Err(Refusal::VersionMismatch { kind, current }),
         _ => Ok(()),
+    }
+}
+
+/// The refusal of a command that was prepared from an outdated state.
+fn stale(credential: &Credential) -> Refusal {
+    Refusal::Stale {
+        generation: credential.generation,
+        attempt: credential.attempt,
     }
 }
 

@@ -35,15 +35,8 @@ impl Tx<'_> {
         audited: &str,
         command: &CreateProvider,
     ) -> Outcome {
-        let CreateProvider {
-            id,
-            ref workspace,
-            ref name,
-            ref kind,
-            ref config,
-            ref credentials,
-            ref refreshes,
-        } = *command;
+        let (id, workspace, name) = (command.id, &command.workspace, &command.name);
+        let (config, credentials) = (&command.config, &command.credentials);
 
         if self.state.provider_named(workspace, name).is_some()
             || self.state.providers.contains_key(&id)
@@ -57,7 +50,7 @@ impl Tx<'_> {
             id,
             workspace: workspace.clone(),
             name: name.clone(),
-            kind: kind.clone(),
+            kind: command.kind.clone(),
             config: config.clone(),
             credentials: credentials.keys().cloned().collect(),
             servers: Default::default(),
@@ -80,17 +73,10 @@ impl Tx<'_> {
             let credential = self.with_static_value(blank, value);
             self.put_credential(credential);
         }
-        self.audit_involving(
-            Involved::from_provider(&provider),
-            audited,
-            format_args!("{workspace}/{name}"),
-        );
+        self.audit_existence(audited, &provider);
 
-        for (key, refresh) in refreshes {
-            let credential = CredentialId {
-                provider: id,
-                key: key.clone(),
-            };
+        for (key, refresh) in &command.refreshes {
+            let credential = CredentialId::new(id, key);
             let NewRefresh { config, material } = refresh.clone();
             let configure = ConfigureRefresh {
                 credential,
@@ -113,17 +99,11 @@ impl Tx<'_> {
 
     /// Sets or deletes config entries and static values, and changes the expiry of static values.
     pub(super) fn update_provider(&mut self, command: &UpdateProvider) -> Outcome {
-        let UpdateProvider {
-            id,
-            expected_version,
-            ref config,
-            ref credentials,
-            ref expires_at,
-        } = *command;
+        let (id, credentials, expires_at) = (command.id, &command.credentials, &command.expires_at);
         let mut provider = self.provider(id)?;
-        check_version(Kind::Provider, provider.version, expected_version)?;
+        check_version(Kind::Provider, provider.version, command.expected_version)?;
 
-        for (key, value) in config {
+        for (key, value) in &command.config {
             match value {
                 Some(value) => provider.config.insert(key.clone(), value.clone()),
                 None => provider.config.remove(key),
@@ -139,10 +119,7 @@ impl Tx<'_> {
         let mut put = Vec::new();
         let mut remove = Vec::new();
         for (key, value) in credentials {
-            let credential_id = CredentialId {
-                provider: id,
-                key: key.clone(),
-            };
+            let credential_id = CredentialId::new(id, key);
             let known = self.state.credentials.get(&credential_id);
             if known.is_some_and(|c| is_managed(c, value.is_some())) {
                 return Err(Refusal::RefreshManaged(key.clone()));
@@ -176,10 +153,7 @@ impl Tx<'_> {
 
         // A new expiry applies to the value that this command sets, or else to the stored one.
         for (key, end) in expires_at {
-            let credential_id = CredentialId {
-                provider: id,
-                key: key.clone(),
-            };
+            let credential_id = CredentialId::new(id, key);
             let mut credential = match put.iter().position(|c: &Credential| c.id == credential_id) {
                 Some(at) => put.swap_remove(at),
                 None => self.credential(&credential_id)?,
@@ -320,10 +294,7 @@ impl Tx<'_> {
 
         self.require_log_purge();
         for key in &provider.credentials {
-            self.remove_credential(&CredentialId {
-                provider: id,
-                key: key.clone(),
-            });
+            self.remove_credential(&CredentialId::new(id, key));
         }
 
         self.touched.insert(Key::Provider(id));
@@ -335,20 +306,13 @@ impl Tx<'_> {
         let age = (provider.created_at, id);
         self.state.plain_providers_by_age.remove(&age);
         self.state.providers.remove(&id);
-        self.audit_involving(
-            Involved::from_provider(&provider),
-            audited,
-            format_args!("{}/{}", provider.workspace, provider.name),
-        );
+        self.audit_existence(audited, &provider);
         changed(true)
     }
 
     /// Returns a new credential of `provider` that has neither a value nor a refresh.
     pub(super) fn blank_credential(&self, provider: &Provider, key: &CredentialKey) -> Credential {
-        let id = CredentialId {
-            provider: provider.id,
-            key: key.clone(),
-        };
+        let id = CredentialId::new(provider.id, key);
         Credential {
             shard: shard_of(&id, self.settings().shards),
             id,
@@ -399,6 +363,12 @@ impl Tx<'_> {
 
     pub(super) fn audit_provider(&mut self, command: &str, of: &Provider) {
         self.audit_change(command, format_args!("{}/{}", of.workspace, of.name));
+    }
+
+    /// Records a creation or a deletion. `involved::in_command` names no provider for those.
+    fn audit_existence(&mut self, command: &str, of: &Provider) {
+        let object = format_args!("{}/{}", of.workspace, of.name);
+        self.audit_involving(Involved::from_provider(of), command, object);
     }
 
     /// Refuses to change a key directly if it is an additional output of a refresh.

@@ -32,11 +32,12 @@ impl Tx<'_> {
         check_count("bytes in the model", command.model.len(), limit::MODEL)?;
 
         let key = (workspace.clone(), name.clone());
-        let version = self.state.routes.get(&key).map_or(1, |r| r.version + 1);
+        let old = self.state.routes.get(&key);
+        let version = old.map_or(1, |r| r.version + 1);
 
         // *Pinned* means that `pin_route_credentials` chose the credential, and not the operator.
         // That stays true while the route keeps the credential.
-        let is_pinned = self.state.routes.get(&key).is_some_and(|old| {
+        let is_pinned = old.is_some_and(|old| {
             old.is_pinned
                 && old.provider == command.provider
                 && old.credential == command.credential
@@ -53,18 +54,11 @@ impl Tx<'_> {
             limit_models: command.limit_models,
             upstream: command.upstream.clone(),
             version,
-            set: self
-                .state
-                .routes
-                .get(&key)
-                .map(|r| r.set.clone())
-                .unwrap_or_default(),
+            set: old.map(|r| r.set.clone()).unwrap_or_default(),
             touched: self.stamp.position,
         };
 
-        self.touched
-            .insert(Key::Route(workspace.clone(), name.clone()));
-        self.state.routes.insert(key, Arc::new(route));
+        self.put_route(route);
         self.audit_change("set-route", format_args!("{workspace}/{name}"));
         Ok(Done::Version(version))
     }
@@ -94,11 +88,14 @@ impl Tx<'_> {
             route.is_pinned = self.state.has(Feature::CredentialServers);
             route.touched = self.stamp.position;
 
-            let (workspace, name) = (route.workspace.clone(), route.name.clone());
-            self.touched
-                .insert(Key::Route(workspace.clone(), name.clone()));
-            self.state.routes.insert((workspace, name), Arc::new(route));
+            self.put_route(route);
         }
+    }
+
+    fn put_route(&mut self, route: Route) {
+        let key = (route.workspace.clone(), route.name.clone());
+        self.state.routes.insert(key.clone(), Arc::new(route));
+        self.touched.insert(Key::Route(key.0, key.1));
     }
 
     pub(super) fn delete_route(&mut self, command: &DeleteRoute) -> Outcome {
@@ -108,8 +105,7 @@ impl Tx<'_> {
             return changed(false);
         }
 
-        self.touched
-            .insert(Key::Route(workspace.clone(), name.clone()));
+        self.touched.insert(Key::Route(key.0, key.1));
 
         // A bundle is versioned by the newest log position among its inputs. The deleted route is
         // no longer one of them, so the workspace records this position.

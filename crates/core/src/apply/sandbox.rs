@@ -211,11 +211,8 @@ impl Tx<'_> {
             self.state.signing_keys.insert(key.id, Arc::new(key));
         }
 
-        if revoke {
-            self.audit_change("add-signing-key", format_args!("{id}, older ones revoked"))
-        } else {
-            self.audit_change("add-signing-key", id)
-        }
+        let note = if revoke { ", older ones revoked" } else { "" };
+        self.audit_change("add-signing-key", format_args!("{id}{note}"));
         Ok(Done::Ok)
     }
 

@@ -16,7 +16,7 @@ use crate::command::{
 use crate::connector::NO_KEY;
 use crate::credential::Credential;
 use crate::custody::Custody;
-use crate::id::{ProviderId, WebhookId};
+use crate::id::{ProviderId, WebhookId, Workspace};
 use crate::provider::Sandbox;
 use crate::record::Key;
 use crate::refused_key;
@@ -44,34 +44,24 @@ fn backoff(first: Duration, most: Duration, failures: u32, seed: u64) -> Duratio
 
 impl Tx<'_> {
     pub(super) fn create_webhook(&mut self, command: &CreateWebhook) -> Outcome {
-        let CreateWebhook {
-            id,
-            workspace,
-            name,
-            url,
-            types,
-            key,
-        } = command.clone();
+        let (id, workspace, name) = (command.id, &command.workspace, &command.name);
         let webhooks = &self.state.webhooks;
-        if webhooks.named(&workspace, &name).is_some() || webhooks.all.contains_key(&id) {
+        if webhooks.named(workspace, name).is_some() || webhooks.all.contains_key(&id) {
             return Err(Refusal::AlreadyExists(Kind::Webhook));
         }
-        check_count(
-            "webhooks",
-            webhooks.in_workspace(&workspace).count() + 1,
-            WEBHOOKS_MAX,
-        )?;
+        let others = webhooks.in_workspace(workspace).count();
+        check_count("webhooks", others + 1, WEBHOOKS_MAX)?;
         let mut custody = Custody::default();
         custody.add(self.holder()?, None);
 
         self.audit_change("create-webhook", format_args!("{workspace}/{name}"));
         self.put_webhook(Webhook {
             id,
-            workspace,
-            name,
-            url,
-            types,
-            key,
+            workspace: workspace.clone(),
+            name: name.clone(),
+            url: command.url.clone(),
+            types: command.types.clone(),
+            key: command.key.clone(),
             former_key: None,
             created_at: self.date(),
             announced_at: UnixMs(0),
@@ -226,20 +216,11 @@ impl Tx<'_> {
             return;
         };
 
-        let webhooks = self
-            .state
-            .webhooks
-            .in_workspace(&credential.workspace)
-            .cloned();
-        for known in Vec::from_iter(webhooks) {
+        let has_details = self.state.has(Feature::ConnectionDetails);
+        for known in self.webhooks_in(&credential.workspace) {
             for kind in EventType::ALL {
                 if known.wants(kind)
-                    && kind.happens(
-                        before,
-                        after,
-                        known.announced_at,
-                        self.state.has(Feature::ConnectionDetails),
-                    )
+                    && kind.happens(before, after, known.announced_at, has_details)
                     // Load it again, because an earlier event may have changed its counters.
                     && let Ok(mut webhook) = self.webhook(known.id)
                 {
@@ -289,11 +270,7 @@ impl Tx<'_> {
         let Some(connector) = self.state.providers.get(&provider) else {
             return;
         };
-        let key = connector
-            .connector
-            .as_ref()
-            .and_then(|c| c.user_key.as_ref());
-        let Some((key, user)) = key.zip(sandbox.user.as_ref()) else {
+        let Some((key, user)) = connector.user_key().zip(sandbox.user.as_ref()) else {
             return;
         };
         if self.state.connection(provider, user).is_some() {
@@ -313,12 +290,7 @@ impl Tx<'_> {
             failures: 0,
             due_at: self.stamp.at,
         };
-        let webhooks = self
-            .state
-            .webhooks
-            .in_workspace(&sandbox.workspace)
-            .cloned();
-        for known in Vec::from_iter(webhooks) {
+        for known in self.webhooks_in(&sandbox.workspace) {
             // The tasks of one user must not fill the queue.
             let is_waiting = self.state.webhooks.waiting(known.id).any(|(_, other)| {
                 (other.kind, &other.provider, &other.user)
@@ -364,6 +336,11 @@ impl Tx<'_> {
         self.touched.insert(Key::WebhookEvent(id, number));
         let events = &mut self.state.webhooks.events;
         events.insert((id, number), Arc::new(event));
+    }
+
+    fn webhooks_in(&self, workspace: &Workspace) -> Vec<Arc<Webhook>> {
+        let webhooks = self.state.webhooks.in_workspace(workspace);
+        webhooks.cloned().collect()
     }
 
     pub(super) fn webhook(&self, id: WebhookId) -> Result<Webhook, Refusal> {

@@ -83,23 +83,18 @@ pub struct Narrowing {
 }
 
 /// How a narrower token is requested.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize, derive_more::Display,
+)]
 pub enum NarrowBy {
     /// With the parent's material, as the parent's own token is.
     #[default]
+    #[display("grant")]
     Grant,
     /// In exchange for the parent's current token
     /// ([RFC 8693](https://www.rfc-editor.org/rfc/rfc8693)).
+    #[display("token-exchange")]
     TokenExchange,
-}
-
-impl std::fmt::Display for NarrowBy {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(match self {
-            Self::Grant => "grant",
-            Self::TokenExchange => "token-exchange",
-        })
-    }
 }
 
 impl std::str::FromStr for NarrowBy {

@@ -269,6 +269,11 @@ impl Revocation {
             Stage::Ended(_) => None,
         }
     }
+
+    /// Why it must not be sent yet; `None` if it is running or has ended.
+    pub(crate) fn hold(&self) -> Option<Hold> {
+        self.work()?.hold()
+    }
 }
 
 impl Work {

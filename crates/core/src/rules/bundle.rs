@@ -146,10 +146,7 @@ impl RouteInput {
             .as_ref()
             .or_else(|| provider.credentials.first());
         let credential = key.and_then(|key| {
-            let id = CredentialId {
-                provider: provider.id,
-                key: key.clone(),
-            };
+            let id = CredentialId::new(provider.id, key);
             state.credentials.get(&id).cloned()
         });
         Some(Self {

@@ -412,6 +412,12 @@ pub struct CredentialId {
 }
 
 impl CredentialId {
+    /// The credential `key` of `provider`.
+    pub fn new(provider: ProviderId, key: &CredentialKey) -> Self {
+        let key = key.clone();
+        Self { provider, key }
+    }
+
     /// An id that no credential has, and that sorts directly before those of `provider`.
     pub(crate) fn before_all_of(provider: ProviderId) -> Self {
         static EMPTY: LazyLock<CredentialKey> = LazyLock::new(|| CredentialKey(Arc::default()));

@@ -45,11 +45,8 @@ impl Secret {
     /// print notes below a key.
     #[must_use]
     pub fn first_line(&self) -> Self {
-        let bytes = self.expose();
-        match bytes.iter().position(|byte| matches!(byte, b'\r' | b'\n')) {
-            Some(end) => Self::new(&bytes[..end]),
-            None => self.clone(),
-        }
+        let mut lines = self.0.split(|byte| matches!(byte, b'\r' | b'\n'));
+        Self::new(lines.next().unwrap_or_default())
     }
 
     /// Length in bytes.

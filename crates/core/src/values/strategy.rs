@@ -8,17 +8,10 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-/// Whether a mint may use up its material.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Spends {
-    Nothing,
-    Material,
-}
-
-/// Defines a strategy in each line: variant, name, consumption of material, and description. The
-/// name is part of the stored format.
+/// Defines a strategy in each line: variant, name and description. The name is part of the stored
+/// format.
 macro_rules! strategies {
-    ($($(#[doc = $doc:literal])+ $variant:ident = $name:literal, $spends:ident, $about:literal;)+) => {
+    ($($(#[doc = $doc:literal])+ $variant:ident = $name:literal, $about:literal;)+) => {
         /// The supported minting strategies.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
         pub enum Strategy {
@@ -29,9 +22,9 @@ macro_rules! strategies {
             /// All strategies.
             pub const ALL: [Self; [$($name),+].len()] = [$(Self::$variant),+];
 
-            fn row(self) -> (&'static str, Spends, &'static str) {
+            fn row(self) -> (&'static str, &'static str) {
                 match self {
-                    $(Self::$variant => ($name, Spends::$spends, $about),)+
+                    $(Self::$variant => ($name, $about),)+
                 }
             }
         }
@@ -40,45 +33,45 @@ macro_rules! strategies {
 
 strategies! {
     /// [RFC 6749 §6](https://www.rfc-editor.org/rfc/rfc6749#section-6).
-    OAuth2RefreshToken = "oauth2-refresh-token", Material,
+    OAuth2RefreshToken = "oauth2-refresh-token",
         "a refresh token (RFC 6749 section 6)";
     /// [RFC 6749 §4.4](https://www.rfc-editor.org/rfc/rfc6749#section-4.4).
-    OAuth2ClientCredentials = "oauth2-client-credentials", Nothing,
+    OAuth2ClientCredentials = "oauth2-client-credentials",
         "an OAuth client without a user (RFC 6749 section 4.4), including Microsoft Entra";
     /// An assertion signed by a Google service account
     /// ([RFC 7523 §2.1](https://www.rfc-editor.org/rfc/rfc7523#section-2.1)).
-    GoogleServiceAccountJwt = "google-service-account-jwt", Nothing,
+    GoogleServiceAccountJwt = "google-service-account-jwt",
         "a Google service account with its key file";
     /// The refresh token of `gcloud auth application-default login`. Google does not rotate it.
-    GoogleAuthorizedUser = "google-authorized-user", Nothing,
+    GoogleAuthorizedUser = "google-authorized-user",
         "a user's Google account with the credentials of gcloud";
     /// Google's workload identity federation, based on
     /// [RFC 8693](https://www.rfc-editor.org/rfc/rfc8693).
-    GoogleExternalAccount = "google-external-account", Nothing,
+    GoogleExternalAccount = "google-external-account",
         "Google's workload identity federation, with or without a service account";
     /// [RFC 8693](https://www.rfc-editor.org/rfc/rfc8693).
-    OAuth2TokenExchange = "oauth2-token-exchange", Nothing,
+    OAuth2TokenExchange = "oauth2-token-exchange",
         "exchanges another token for one of this issuer (RFC 8693)";
     /// [RFC 7523 §2.1](https://www.rfc-editor.org/rfc/rfc7523#section-2.1).
-    OAuth2JwtBearer = "oauth2-jwt-bearer", Nothing,
+    OAuth2JwtBearer = "oauth2-jwt-bearer",
         "a JWT assertion, signed by the replica or from a file (RFC 7523)";
     /// [IBM Cloud IAM](https://cloud.ibm.com/apidocs/iam-identity-token-api): watsonx and others.
-    IbmIamApikey = "ibm-iam-apikey", Nothing,
+    IbmIamApikey = "ibm-iam-apikey",
         "an IBM Cloud API key (watsonx and others)";
     /// [AssumeRole](https://docs.aws.amazon.com/STS/latest/APIReference/API_AssumeRole.html).
-    AwsStsAssumeRole = "aws-sts-assume-role", Nothing,
+    AwsStsAssumeRole = "aws-sts-assume-role",
         "an AWS role, assumed with an access key";
     /// [AssumeRoleWithWebIdentity](https://docs.aws.amazon.com/STS/latest/APIReference/API_AssumeRoleWithWebIdentity.html).
-    AwsStsWebIdentity = "aws-sts-web-identity", Nothing,
+    AwsStsWebIdentity = "aws-sts-web-identity",
         "an AWS role, assumed with a token of an identity provider";
     /// [Installation access tokens](https://docs.github.com/rest/apps/apps#create-an-installation-access-token-for-an-app).
-    GitHubAppInstallation = "github-app-installation", Nothing,
+    GitHubAppInstallation = "github-app-installation",
         "an installation of a GitHub App, optionally with restricted repositories and permissions";
     /// A command in the replicas' configuration.
-    Exec = "exec", Nothing,
+    Exec = "exec",
         "a command in the replicas' configuration that prints a token";
     /// Another system mints the values and pushes them.
-    External = "external", Nothing,
+    External = "external",
         "another system mints the values and pushes them";
 }
 
@@ -90,7 +83,7 @@ impl Strategy {
 
     /// Whether a mint may use up its material. Then a lost response can invalidate the grant.
     pub fn consumes_material(self) -> bool {
-        self.row().1 == Spends::Material
+        self == Self::OAuth2RefreshToken
     }
 
     /// Whether all tokens come from one long-lived grant. An issuer that revokes one of them may
@@ -106,7 +99,7 @@ impl Strategy {
 
     /// A description in one line.
     pub fn about(self) -> &'static str {
-        self.row().2
+        self.row().1
     }
 }
 

@@ -28,13 +28,13 @@ impl Tx<'_> {
             return Err(Refusal::ClusterCaExists);
         }
 
-        self.state.cluster_ca = Some(Arc::new(ClusterCa {
+        let cluster_ca = ClusterCa {
             certificate: certificate.to_vec(),
             key: key.clone(),
             since: self.stamp.at,
             change: None,
-        }));
-        self.touched.insert(Key::ClusterCa);
+        };
+        self.put_cluster_ca(cluster_ca, None);
         self.audit_change("add-authority", "");
         Ok(Done::Ok)
     }

@@ -110,7 +110,7 @@ impl Tx<'_> {
         };
 
         self.put_issuer(issuer);
-        self.audit_change(name, format_args!("{object}"));
+        self.audit_change(name, object);
         Ok(Done::Ok)
     }
 

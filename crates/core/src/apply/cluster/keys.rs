@@ -16,7 +16,6 @@ use crate::cluster_ca::CaStep;
 use crate::command::{AddDataKey, Done, Outcome, Refusal, Reseal, RewrapDataKeys};
 use crate::keys::{self, DATA_KEYS_MAX, Place, RESEAL_MAX, Resealed, Rewrapped};
 use crate::record::Key;
-use crate::revocation::Stage;
 use crate::secret::{DataKeyId, Sealed, WrappedKey};
 
 impl Tx<'_> {
@@ -146,22 +145,19 @@ impl Tx<'_> {
                 self.state.cluster_ca = Some(Arc::new(cluster_ca));
             }
             Place::RevokedMaterial { revocation, name } => {
-                let (mut revocation, mut work) = self.load_open_revocation(revocation).ok()?;
+                let (revocation, mut work) = self.load_open_revocation(revocation).ok()?;
                 replace(work.material.get_mut(name)?)?;
-                revocation.stage = Stage::Open(work);
-                self.put_revocation(revocation);
+                self.put_open_revocation(revocation, work);
             }
             Place::RevokedPendingMaterial { revocation, name } => {
-                let (mut revocation, mut work) = self.load_open_revocation(revocation).ok()?;
+                let (revocation, mut work) = self.load_open_revocation(revocation).ok()?;
                 replace(work.pending_material.get_mut(name)?)?;
-                revocation.stage = Stage::Open(work);
-                self.put_revocation(revocation);
+                self.put_open_revocation(revocation, work);
             }
             Place::RevokedToken { revocation, index } => {
-                let (mut revocation, mut work) = self.load_open_revocation(revocation).ok()?;
+                let (revocation, mut work) = self.load_open_revocation(revocation).ok()?;
                 replace(work.tokens.get_mut(*index)?)?;
-                revocation.stage = Stage::Open(work);
-                self.put_revocation(revocation);
+                self.put_open_revocation(revocation, work);
             }
         }
         Some(())

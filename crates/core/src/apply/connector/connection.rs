@@ -29,8 +29,7 @@ impl Tx<'_> {
         let connector = self.connector(command.connector)?;
         require_logins(&connector)?;
         let template = self.template_config(&connector)?;
-        let client = |config: &RefreshConfig| config.material.get("client_id").cloned();
-        if client(&template) != client(&command.refresh.config) {
+        if template.client_id() != command.refresh.config.client_id() {
             let rule = "it has got another client since the login began; log in again";
             return Err(refusal(&connector, rule));
         }
@@ -61,11 +60,8 @@ impl Tx<'_> {
                 // The new refresh must still recognize the refresh tokens that the old one has
                 // spent.
                 if self.state.has(Feature::ConnectionCleanup) {
-                    let spent = credential
-                        .refresh
-                        .as_ref()
-                        .and_then(|old| old.spent.as_ref());
-                    next.spent = spent.map(|spent| spent.inherited());
+                    let old = credential.refresh.as_ref();
+                    next.spent = old.and_then(|old| Some(old.spent.as_ref()?.inherited()));
                 }
                 drop_doubt(&mut credential);
                 credential.refresh = Some(next);
@@ -207,11 +203,8 @@ impl Tx<'_> {
 
     /// Deletes a connection whose first login has failed. Returns whether it did.
     pub(crate) fn drop_failed_login(&mut self, id: ProviderId) -> bool {
-        let credential = self
-            .state
-            .providers
-            .get(&id)
-            .and_then(|provider| self.state.sole_credential(provider));
+        let provider = self.state.providers.get(&id);
+        let credential = provider.and_then(|provider| self.state.sole_credential(provider));
         if !credential.is_some_and(|credential| credential.is_failed_login()) {
             return false;
         }
@@ -285,13 +278,9 @@ impl Tx<'_> {
 
     /// Marks the sandboxes of these users as changed, so that their agents are sent the new state.
     pub(super) fn touch_sandboxes(&mut self, connector: ProviderId, users: &BTreeSet<&UserId>) {
-        let affected: Vec<_> = users
-            .iter()
-            .flat_map(|user| self.state.sandboxes_of(user))
-            .filter(|sandbox| sandbox.providers.contains(&connector))
-            .map(|sandbox| sandbox.as_ref().clone())
-            .collect();
-        for mut sandbox in affected {
+        let sandboxes = users.iter().flat_map(|user| self.state.sandboxes_of(user));
+        let affected = sandboxes.filter(|sandbox| sandbox.providers.contains(&connector));
+        for mut sandbox in Vec::from_iter(affected.map(|sandbox| sandbox.as_ref().clone())) {
             sandbox.touched = self.stamp.position;
             self.put_sandbox(sandbox);
         }

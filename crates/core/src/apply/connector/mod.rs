@@ -20,13 +20,11 @@ mod reschedule;
 mod revocation;
 mod user_key;
 
-use std::sync::Arc;
-
 use super::provider::check_count;
 use super::{Tx, check_version};
 use crate::command::{CreateConnector, Done, Kind, Outcome, Refusal, UpdateConnector};
 use crate::connector::{NO_LOGINS, RETURN_TO_MAX, Usage};
-use crate::credential::{Credential, RefreshConfig};
+use crate::credential::Credential;
 use crate::id::ProviderId;
 use crate::provider::{Provider, limit};
 
@@ -91,11 +89,7 @@ impl Tx<'_> {
         let addresses = command.connector.return_to.len();
         check_count("return addresses", addresses, RETURN_TO_MAX)?;
 
-        let user_key = provider
-            .connector
-            .as_ref()
-            .and_then(|c| c.user_key.as_ref());
-        if user_key != command.connector.user_key.as_ref() {
+        if provider.user_key() != command.connector.user_key.as_ref() {
             return Err(refusal(&provider, "its variable cannot change"));
         }
 
@@ -104,7 +98,9 @@ impl Tx<'_> {
             let mut template = self.sole_credential(&provider)?;
             let refresh = template.refresh.as_mut().ok_or(Refusal::NoRefresh)?;
             let has_users = self.state.connections_of(provider.id, "").next().is_some();
-            if has_users && !is_same_client(&refresh.config, &new.config) {
+            let is_same_client = refresh.config.token_url == new.config.token_url
+                && refresh.config.client_id() == new.config.client_id();
+            if has_users && !is_same_client {
                 return Err(refusal(
                     &provider,
                     "its connections belong to its client id and its token endpoint, so these cannot change; create another connector",
@@ -148,9 +144,7 @@ impl Tx<'_> {
 
     /// A copy of the only credential of a connector, which is its template, or of a connection.
     fn sole_credential(&self, provider: &Provider) -> Result<Credential, Refusal> {
-        let credential = self.state.sole_credential(provider).map(Arc::as_ref);
-        let credential = credential.cloned();
-        credential.ok_or(Refusal::NotFound(Kind::Credential))
+        super::cloned(self.state.sole_credential(provider), Kind::Credential)
     }
 }
 
@@ -168,9 +162,4 @@ fn require_logins(connector: &Provider) -> Result<(), Refusal> {
         return Err(refusal(connector, NO_LOGINS));
     }
     Ok(())
-}
-
-/// Whether the grants of `old` can be refreshed with `new`.
-fn is_same_client(old: &RefreshConfig, new: &RefreshConfig) -> bool {
-    old.token_url == new.token_url && old.material.get("client_id") == new.material.get("client_id")
 }

@@ -1,7 +1,7 @@
 //! Grants the ticket for a mint, if its owner asks from a current state and no other mint of the
 //! credential can still be running. The [parent module](super) describes the protocol.
 
-use crate::apply::Tx;
+use crate::apply::{Tx, stale};
 use crate::command::{Done, GrantTicket, Outcome, Refusal};
 use crate::credential::{Credential, Phase, ResponseStatus, Settled, Ticket, TicketEnd};
 use crate::doubt;
@@ -42,7 +42,9 @@ impl Tx<'_> {
         if credential.borrows_tickets() || credential.is_template() {
             return Err(Refusal::NoRefresh);
         }
-        if !self.is_active_owner(&credential, command) {
+        let caller = (command.owner, command.session, command.shard_epoch);
+        let is_owner = self.is_assigned(credential.shard, caller);
+        if !is_owner || self.state.is_draining(command.owner, granted_at) {
             return Err(Refusal::NotOwner);
         }
 
@@ -56,10 +58,7 @@ impl Tx<'_> {
         let is_stale = credential.generation != command.expected_generation
             || credential.attempt != command.expected_attempt;
         if is_stale {
-            return Err(Refusal::Stale {
-                generation: credential.generation,
-                attempt: credential.attempt,
-            });
+            return Err(stale(&credential));
         }
 
         // The owner derives its deadline from the budget, so that must not be more than the current
@@ -100,22 +99,6 @@ impl Tx<'_> {
         // it.
         self.assign_amendment(id);
         Ok(Done::Granted { attempt })
-    }
-
-    /// Whether the process that requests a ticket owns the credential's shard, and is not being
-    /// drained.
-    fn is_active_owner(&self, credential: &Credential, command: &GrantTicket) -> bool {
-        let owns_shard = self
-            .state
-            .shards
-            .get(&credential.shard)
-            .is_some_and(|assignment| {
-                assignment.replica == command.owner
-                    && assignment.session == command.session
-                    && assignment.epoch == command.shard_epoch
-            });
-
-        owns_shard && !self.state.is_draining(command.owner, self.stamp.at)
     }
 
     /// Checks that a mint with the stored grant may start. It supersedes a mint in doubt, but not

@@ -44,11 +44,7 @@ use crate::version::Feature;
 impl Tx<'_> {
     /// Handles the response of a successful mint.
     pub(super) fn commit_mint(&mut self, command: &CommitMint) -> Outcome {
-        let CommitMint {
-            credential: ref id,
-            ticket,
-            ref mint,
-        } = *command;
+        let (id, ticket, mint) = (&command.credential, command.ticket, &command.mint);
 
         // A revocation may be waiting for these tokens, whatever has become of the credential.
         let is_revoked = self.revoke_late(id, ticket, Some(mint));
@@ -77,11 +73,7 @@ impl Tx<'_> {
 
     /// Handles the report of a failed mint.
     pub(super) fn fail_mint(&mut self, command: &FailMint) -> Outcome {
-        let FailMint {
-            credential: ref id,
-            ticket,
-            ref failure,
-        } = *command;
+        let (id, ticket, failure) = (&command.credential, command.ticket, &command.failure);
 
         self.revoke_late(id, ticket, None);
         let credential = self.credential(id)?;
@@ -140,10 +132,7 @@ impl Tx<'_> {
 
     /// Puts a mint in doubt because its owner did not report an outcome in time.
     pub(super) fn expire_ticket(&mut self, command: &ExpireTicket) -> Outcome {
-        let ExpireTicket {
-            credential: ref id,
-            ticket,
-        } = *command;
+        let (id, ticket) = (&command.credential, command.ticket);
 
         let credential = self.credential(id)?;
         let is_in_doubt = matches!(credential.phase, Phase::InDoubt(_));
@@ -177,10 +166,7 @@ impl Tx<'_> {
 
     /// Handles the report that no request was sent under a ticket.
     pub(super) fn abandon_ticket(&mut self, command: &AbandonTicket) -> Outcome {
-        let AbandonTicket {
-            credential: ref id,
-            ticket,
-        } = *command;
+        let (id, ticket) = (&command.credential, command.ticket);
 
         self.revoke_late(id, ticket, None);
         let credential = self.credential(id)?;

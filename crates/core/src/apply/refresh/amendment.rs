@@ -169,12 +169,8 @@ impl Tx<'_> {
         }
 
         let client_source = credential.client_source();
-        let client = self
-            .state
-            .credentials
-            .get(&client_source)?
-            .refresh
-            .as_ref()?;
+        let source = self.state.credentials.get(&client_source)?;
+        let client = source.refresh.as_ref()?;
         let retry_now = Some((self.stamp.at, Reason::Rotate));
 
         // Another user's mint may have decided the test while this request was in flight. The

@@ -17,11 +17,10 @@
 use std::time::Duration;
 
 use super::earlier_releases::retime_undo;
-use crate::apply::provider::check_count;
-use crate::apply::{Tx, changed};
+use crate::apply::{Tx, changed, stale};
 use crate::audit::MintEnd;
 use crate::change::{RefreshChanges, Rejected, TRIES_MAX, Trial};
-use crate::command::{AmendRefresh, ConfigureRefresh, Done, Outcome, Refusal, ReplaceGrant};
+use crate::command::{AmendRefresh, Done, Outcome, Refusal, ReplaceGrant};
 use crate::credential::{
     Credential, Phase, Refresh, RefreshConfig, ResponseStatus, Settled, Ticket, TicketEnd, Verdict,
 };
@@ -29,7 +28,6 @@ use crate::encoding::is_default;
 use crate::id::CredentialId;
 use crate::id::Position;
 use crate::mint::{Failure, FailureClass, SealedMint};
-use crate::provider::limit;
 use crate::secret::Sealed;
 use crate::small_map::SmallMap;
 use crate::spent::REFRESH_TOKEN;
@@ -79,12 +77,7 @@ impl Tx<'_> {
     /// Starts a trial of the new grant, or configures it directly if there is no working grant to
     /// protect.
     pub(crate) fn replace_grant(&mut self, command: &ReplaceGrant, testing: Testing) -> Outcome {
-        let ReplaceGrant {
-            ref configure,
-            based_on,
-            token,
-            is_stored_token,
-        } = *command;
+        let (configure, based_on, token) = (&command.configure, command.based_on, command.token);
         let id = &configure.credential;
 
         // A new credential has no grant to protect.
@@ -104,7 +97,7 @@ impl Tx<'_> {
 
         // A running or lost mint may have spent the stored refresh token that the new grant reuses.
         let is_awaited = credential.doubt().map(|d| d.response) == Some(ResponseStatus::Awaited);
-        let may_be_spent = is_stored_token && (credential.ticket().is_some() || is_awaited);
+        let may_be_spent = command.is_stored_token && (credential.ticket().is_some() || is_awaited);
         if may_be_spent || credential.is_on_trial() {
             return Err(Refusal::TicketOutstanding);
         }
@@ -114,9 +107,7 @@ impl Tx<'_> {
             return self.configure_refresh(configure);
         }
 
-        let ConfigureRefresh {
-            config, material, ..
-        } = configure;
+        let (config, material) = (&configure.config, &configure.material);
 
         // These grants cannot have a trial, so the operator has to delete the working refresh first.
         // Pushed values have no mint. And another credential could take the name of a further
@@ -126,8 +117,7 @@ impl Tx<'_> {
         if config.strategy.is_pushed() || !(config.outputs.is_empty() || keeps_outputs) {
             return Err(Refusal::RefreshManaged(id.key.clone()));
         }
-        let entries = config.material.len() + material.len();
-        check_count("material entries", entries, limit::MATERIAL)?;
+        super::check_material_count(config, material.len())?;
 
         // Start the trial. It takes the place of pending amendments and of an earlier trial, whose
         // secrets then have to leave the log.
@@ -176,8 +166,7 @@ impl Tx<'_> {
         // The refresh token is the grant, so it cannot be removed.
         material.retain(|name, _| name == REFRESH_TOKEN || !command.removed.contains(name));
         material.extend(command.material.clone());
-        let entries = config.material.len() + material.len();
-        check_count("material entries", entries, limit::MATERIAL)?;
+        super::check_material_count(config, material.len())?;
 
         let changes_request = material != refresh.material || old.with_timing_of(config) != *config;
         // The failure of a running mint would be taken for that of the change.
@@ -455,12 +444,4 @@ fn retimes_key_command(old: &RefreshConfig, new: &RefreshConfig) -> bool {
         .key_interval()
         .is_some_and(|interval| old.key_interval() != Some(interval));
     new.is_key_command() && (old.timing != new.timing || has_new_interval)
-}
-
-/// The refusal of a command that was prepared from an outdated state.
-fn stale(credential: &Credential) -> Refusal {
-    Refusal::Stale {
-        generation: credential.generation,
-        attempt: credential.attempt,
-    }
 }

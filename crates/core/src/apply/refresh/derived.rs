@@ -129,16 +129,13 @@ impl Tx<'_> {
         ended: &Attachment,
         token_epoch: u64,
     ) {
-        self.release_derived(provider, ended.narrowed.as_ref());
-
-        let child = ended
-            .narrowed
-            .as_ref()
-            .and_then(|ended| derived::used(self.state, provider, ended));
-        if let Some(unused) = child
-            .filter(|child| child.is_unused() && token_epoch > 1)
-            .filter(|child| !derived::is_used(self.state, &child.id))
-            .cloned()
+        let narrowed = ended.narrowed.as_ref();
+        self.release_derived(provider, narrowed);
+        if let Some(narrowed) = narrowed
+            && let Some(unused) = derived::used(self.state, provider, narrowed).cloned()
+            && unused.is_unused()
+            && token_epoch > 1
+            && !derived::is_used(self.state, &unused.id)
         {
             self.remove_credential(&unused.id);
         }

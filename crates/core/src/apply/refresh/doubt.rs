@@ -179,14 +179,10 @@ impl Tx<'_> {
 
     /// Stops waiting for the journal of a removed replica, for all mints in doubt.
     pub(crate) fn give_up_journals_of(&mut self, replica: ReplicaId) {
-        let credentials: Vec<_> = self.state.credentials_in_doubt().cloned().collect();
-        for credential in credentials {
-            if credential
-                .doubt()
-                .is_some_and(|d| d.ticket.owner == replica)
-            {
-                self.give_up_journal(credential.as_ref().clone(), None);
-            }
+        let all = self.state.credentials_in_doubt();
+        let affected = all.filter(|c| c.doubt().is_some_and(|d| d.ticket.owner == replica));
+        for credential in Vec::from_iter(affected.cloned()) {
+            self.give_up_journal(credential.as_ref().clone(), None);
         }
     }
 }

@@ -107,10 +107,8 @@ impl Tx<'_> {
 
 /// Copies a change of the timing into the undo, so that restoring the undo does not revert it.
 pub(super) fn retime_undo(refresh: &mut Refresh, config: &RefreshConfig) {
-    if let Some(undo) = refresh
-        .changes
-        .as_mut()
-        .and_then(|changes| changes.legacy_undo.as_mut())
+    if let Some(changes) = &mut refresh.changes
+        && let Some(undo) = &mut changes.legacy_undo
     {
         undo.config = undo.config.with_timing_of(config);
     }

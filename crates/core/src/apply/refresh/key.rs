@@ -14,13 +14,9 @@ use crate::refused_key::KeyOutcome;
 impl Tx<'_> {
     /// Records that an API has refused or accepted a key. Ignores a report about an older value.
     pub(crate) fn report_key(&mut self, command: &ReportKey) -> Outcome {
-        let ReportKey {
-            credential: id,
-            generation,
-            outcome,
-        } = command;
+        let (id, generation, outcome) = (&command.credential, command.generation, &command.outcome);
         let credential = self.credential(id)?;
-        if credential.generation != *generation {
+        if credential.generation != generation {
             return changed(false);
         }
         let Some(reported) = credential.after_report(self.state, outcome, self.stamp) else {

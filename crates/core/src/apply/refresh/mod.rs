@@ -26,7 +26,7 @@ use crate::command::{
     ConfigureRefresh, DeleteRefresh, Done, Kind, MintEarly, Outcome, Refusal, ReplaceMaterial,
     RotateCredential, ValueEnd,
 };
-use crate::credential::{Credential, Early, Phase, Refresh, TicketEnd};
+use crate::credential::{Credential, Early, Phase, Refresh, RefreshConfig, TicketEnd};
 use crate::provider::limit;
 use crate::spent::REFRESH_TOKEN;
 use crate::version::Feature;
@@ -39,20 +39,11 @@ impl Tx<'_> {
     /// current value stays, and so does a current ticket: its request may still be running, and the
     /// next one must not overlap with it.
     pub(super) fn configure_refresh(&mut self, command: &ConfigureRefresh) -> Outcome {
-        let ConfigureRefresh {
-            credential: ref id,
-            ref config,
-            ref material,
-            expires_at,
-        } = *command;
-        let expires_at = expires_at.map(ValueEnd::time);
+        let (id, config, material) = (&command.credential, &command.config, &command.material);
+        let expires_at = command.expires_at.map(ValueEnd::time);
 
         let mut provider = self.provider(id.provider)?;
-        check_count(
-            "material entries",
-            config.material.len() + material.len(),
-            limit::MATERIAL,
-        )?;
+        check_material_count(config, material.len())?;
 
         let mut credential = match self.state.credentials.get(id) {
             Some(known) => known.as_ref().clone(),
@@ -123,11 +114,7 @@ impl Tx<'_> {
     /// Replaces the named entries of the secret material, keeps the others, and makes the next mint
     /// due.
     pub(super) fn replace_material(&mut self, command: &ReplaceMaterial) -> Outcome {
-        let ReplaceMaterial {
-            credential: id,
-            material,
-            material_ends,
-        } = command;
+        let (id, material) = (&command.credential, &command.material);
         let mut credential = self.credential(id)?;
         if credential.ticket().is_some() {
             return Err(Refusal::TicketOutstanding);
@@ -140,15 +127,11 @@ impl Tx<'_> {
         }
         Arc::make_mut(&mut refresh.config)
             .material_ends
-            .clone_from(material_ends);
+            .clone_from(&command.material_ends);
         refresh
             .learned_expiries
             .retain(|name, _| !material.contains_key(name));
-        check_count(
-            "material entries",
-            refresh.config.material.len() + refresh.material.len(),
-            limit::MATERIAL,
-        )?;
+        check_material_count(&refresh.config, refresh.material.len())?;
 
         refresh.set_schedule(self.scheduler(refresh).after_change());
         self.require_log_purge();
@@ -185,11 +168,7 @@ impl Tx<'_> {
     /// Makes the next mint due immediately at the request of a sandbox. The frequency is limited,
     /// and the sandbox must have the newest value.
     pub(super) fn mint_early(&mut self, command: &MintEarly) -> Outcome {
-        let MintEarly {
-            credential: ref id,
-            generation,
-            early,
-        } = *command;
+        let (id, generation, early) = (&command.credential, command.generation, command.early);
         let mut credential = self.credential(id)?;
         let now = self.stamp.at;
         if credential.check_early_mint(generation, early, now).is_err() {
@@ -199,18 +178,16 @@ impl Tx<'_> {
             return changed(is_useless && self.bring_retry_forward(id));
         }
 
+        let object = format_args!("{id} generation {generation}");
         // No mint can replace this token, so the API's refusal is only recorded.
         if early == Early::Irreplaceable {
             credential.count_refusal(self.state, self.stamp);
-            self.audit_routine_change(
-                "report-refusal",
-                format_args!("{id} generation {generation}"),
-            );
+            self.audit_routine_change("report-refusal", object);
             self.put_credential(credential);
             return changed(true);
         }
 
-        self.audit_change("mint-early", format_args!("{id} generation {generation}"));
+        self.audit_change("mint-early", object);
         self.put_scheduled(&credential, |s| s.after_early_request(&credential, early));
         changed(true)
     }
@@ -235,6 +212,12 @@ impl Tx<'_> {
         self.put_credential(credential);
         changed(true)
     }
+}
+
+/// Refuses a refresh whose public material and `secrets` together exceed the limit.
+fn check_material_count(config: &RefreshConfig, secrets: usize) -> Result<(), Refusal> {
+    let entries = config.material.len() + secrets;
+    check_count("material entries", entries, limit::MATERIAL)
 }
 
 /// Gives up a mint in doubt when its refresh is replaced or deleted. The request is over, because

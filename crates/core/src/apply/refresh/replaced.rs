@@ -35,11 +35,8 @@ impl Tx<'_> {
         before: Option<&Credential>,
         after: Option<&Credential>,
     ) {
-        let Some((before, old)) =
-            before.and_then(|before| Some((before, before.refresh.as_ref()?)))
-        else {
-            return;
-        };
+        let Some(before) = before else { return };
+        let Some(old) = &before.refresh else { return };
         match after.and_then(|after| after.refresh.as_ref()) {
             // The epoch changes only when the whole configuration is replaced, as by a new login.
             Some(new) if new.epoch == old.epoch => {}
@@ -97,12 +94,8 @@ impl Tx<'_> {
         self.put_revocation(revocation);
 
         // Keep only the newest `HELD_MAX` held revocations.
-        for oldest in self
-            .held_revocations(&before.id)
-            .into_iter()
-            .rev()
-            .skip(HELD_MAX)
-        {
+        let held = self.held_revocations(&before.id);
+        for oldest in held.into_iter().rev().skip(HELD_MAX) {
             let work = oldest.work()?.clone();
             self.end_revocation(oldest, &work, End::Kept(TOO_MANY_HELD.to_owned()))
                 .ok()?;
@@ -113,12 +106,8 @@ impl Tx<'_> {
     /// The held revocations of a credential, the oldest first.
     pub(super) fn held_revocations(&self, id: &CredentialId) -> Vec<Revocation> {
         let all = self.state.revocations_of(id).map(Arc::as_ref);
-        all.filter(|r| {
-            r.work()
-                .is_some_and(|work| work.hold() == Some(Hold::Replaced))
-        })
-        .cloned()
-        .collect()
+        let held = all.filter(|revocation| revocation.hold() == Some(Hold::Replaced));
+        held.cloned().collect()
     }
 
     /// Returns the revocations that were waiting for a credential whose current grant is being

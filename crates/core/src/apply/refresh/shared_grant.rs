@@ -41,14 +41,10 @@ impl Tx<'_> {
         // If the last holder's revocation is known to cover this grant, its tokens need not be
         // stored.
         let is_same_token = work.token.is_some() && work.token == other.non_rotating_token();
+        let is_in_workspace = |other: &&Revocation| other.workspace == revocation.workspace;
         if is_same_token || work.config.revocation.reach == Some(Reach::Account) {
             self.end_revocation(revocation.clone(), work, End::Kept(cause))?;
-        } else if self
-            .deferred()
-            .filter(|other| other.workspace == revocation.workspace)
-            .count()
-            >= RUNNING_MAX
-        {
+        } else if self.deferred().filter(is_in_workspace).count() >= RUNNING_MAX {
             let cause = format!(
                 "{holder} uses the same account, and too many revocations are waiting already"
             );
@@ -126,16 +122,8 @@ impl Tx<'_> {
     }
 
     fn deferred(&self) -> impl Iterator<Item = &Revocation> {
-        let all = self
-            .state
-            .revocations
-            .values()
-            .map(|revocation| &**revocation);
-        all.filter(|revocation| {
-            revocation
-                .work()
-                .is_some_and(|work| work.hold() == Some(Hold::SharedAccount))
-        })
+        let all = self.state.revocations.values().map(|r| &**r);
+        all.filter(|revocation| revocation.hold() == Some(Hold::SharedAccount))
     }
 
     /// Describes the credential that shares a grant, without revealing other users or the objects

@@ -36,18 +36,10 @@ impl Tx<'_> {
         // The scopes of the child's token are those in the response, or else those that it
         // requested.
         let requested = || {
-            self.state
-                .credentials
-                .get(child)?
-                .narrowing()?
-                .values
-                .get(SCOPE)
-                .cloned()
+            let narrowing = self.state.credentials.get(child)?.narrowing()?;
+            narrowing.values.get(SCOPE).cloned().map(Scopes::from)
         };
-        let Some(remaining) = response_scopes(mint)
-            .cloned()
-            .or_else(|| requested().map(Scopes::from))
-        else {
+        let Some(remaining) = response_scopes(mint).cloned().or_else(requested) else {
             return;
         };
 

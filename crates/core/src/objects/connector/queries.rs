@@ -13,7 +13,7 @@ use crate::client::OAuthClient;
 use crate::credential::{Credential, Phase, Refresh, RefreshConfig, Verdict};
 use crate::doubt;
 use crate::granted::ids_match;
-use crate::id::{CredentialId, Position, ProfileId, ProviderId, SandboxId};
+use crate::id::{CredentialId, CredentialKey, Position, ProfileId, ProviderId, SandboxId};
 use crate::profile::login::setting;
 use crate::provider::{Provider, Sandbox};
 use crate::state::State;
@@ -36,7 +36,12 @@ impl Provider {
 
     /// Whether it is a connector whose connections are its users' own API keys.
     pub fn takes_user_keys(&self) -> bool {
-        self.connector.iter().any(|c| c.user_key.is_some())
+        self.user_key().is_some()
+    }
+
+    /// The variable of the API keys that the users of a connector store.
+    pub(crate) fn user_key(&self) -> Option<&CredentialKey> {
+        self.connector.as_ref()?.user_key.as_ref()
     }
 
     /// The user of a connection.
@@ -56,12 +61,16 @@ impl OAuthClient {
 }
 
 impl RefreshConfig {
+    pub(crate) fn client_id(&self) -> Option<&String> {
+        self.material.get("client_id")
+    }
+
     /// This configuration of a connection, updated from its connector's current `template`. The
     /// token endpoint and the scopes stay those of the user's login.
     #[must_use]
     pub fn following(&self, template: &Self) -> Self {
         // A grant belongs to its client, even after the connector has registered another one.
-        if self.material.get("client_id") != template.material.get("client_id") {
+        if self.client_id() != template.client_id() {
             return self.clone();
         }
 
@@ -254,12 +263,7 @@ impl State {
     /// Whether a connection's grant belongs to a client that its connector has replaced.
     pub fn has_former_client(&self, connection: &Credential) -> bool {
         fn client(credential: &Credential) -> Option<&String> {
-            credential
-                .refresh
-                .as_ref()?
-                .config
-                .material
-                .get("client_id")
+            credential.refresh.as_ref()?.config.client_id()
         }
         self.template_of(connection)
             .is_some_and(|template| client(template) != client(connection))
@@ -311,18 +315,14 @@ impl State {
 
     /// The one credential of a connector or a connection.
     pub fn sole_credential(&self, provider: &Provider) -> Option<&Arc<Credential>> {
-        self.credentials.get(&CredentialId {
-            provider: provider.id,
-            key: provider.credentials.first()?.clone(),
-        })
+        let key = provider.credentials.first()?;
+        self.credentials.get(&CredentialId::new(provider.id, key))
     }
 
     /// The template of the connector to which a connection's credential belongs.
     pub fn template_of(&self, credential: &Credential) -> Option<&Arc<Credential>> {
-        self.credentials.get(&CredentialId {
-            provider: credential.connector()?,
-            key: credential.id.key.clone(),
-        })
+        let id = CredentialId::new(credential.connector()?, &credential.id.key);
+        self.credentials.get(&id)
     }
 
     /// The refresh of the connector's template, if `refresh` is that of a connection.

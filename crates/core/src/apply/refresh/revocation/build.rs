@@ -22,22 +22,15 @@ impl Tx<'_> {
     pub(crate) fn family_revocations(&self, parent: &CredentialId) -> Vec<Revocation> {
         // Revoking a derived token may revoke the whole grant (RFC 7009 §2.1), so send none while
         // another credential depends on it.
-        let grant = self
-            .state
-            .credentials
-            .get(parent)
-            .and_then(|parent| self.grant_revocation(parent));
+        let stored = self.state.credentials.get(parent);
+        let grant = stored.and_then(|parent| self.grant_revocation(parent));
         if grant.is_some_and(|grant| self.dependent_credential(&grant, Some(parent)).is_some()) {
             return Vec::new();
         }
 
         // The grant ends anyway, so derived tokens may use the parent's endpoint, unless that takes
         // only refresh tokens.
-        let refresh = self
-            .state
-            .credentials
-            .get(parent)
-            .and_then(|p| p.refresh.as_ref());
+        let refresh = stored.and_then(|parent| parent.refresh.as_ref());
         let refresh = refresh.filter(|r| {
             self.state.has(Feature::RevocationRetries)
                 && r.config.strategy == Strategy::OAuth2RefreshToken

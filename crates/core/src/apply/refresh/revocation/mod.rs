@@ -85,11 +85,12 @@ impl Tx<'_> {
     /// for the grants that this one replaced, and for the tokens of its derived credentials.
     pub(crate) fn revoke_refresh(&mut self, command: &RevokeRefresh) -> Outcome {
         let id = &command.credential;
+        let delete = DeleteRefresh {
+            credential: id.clone(),
+        };
         let known = self.state.credentials.get(id);
         let Some(credential) = known.filter(|c| c.refresh.is_some()).cloned() else {
-            return self.delete_refresh(&DeleteRefresh {
-                credential: id.clone(),
-            });
+            return self.delete_refresh(&delete);
         };
 
         let revocation = self
@@ -105,9 +106,7 @@ impl Tx<'_> {
         // Earlier releases kept serving a value that this refresh had not minted.
         let ends_value =
             minted_value(&credential).is_some() || self.state.has(Feature::RevocationOfValues);
-        let done = self.delete_refresh(&DeleteRefresh {
-            credential: id.clone(),
-        })?;
+        let done = self.delete_refresh(&delete)?;
 
         // A revoked value is not served, even if the issuer fails to revoke it.
         let mut credential = self.credential(id)?;
@@ -123,10 +122,7 @@ impl Tx<'_> {
     /// value is to be revoked. `revoke_superseded` opens that revocation once there is a new value,
     /// so that programs always have a valid token.
     pub(crate) fn revoke_value(&mut self, command: &RevokeValue) -> Outcome {
-        let RevokeValue {
-            credential: ref id,
-            grace_ms,
-        } = *command;
+        let id = &command.credential;
         let credential = self.credential(id)?;
         let refresh = credential.refresh.as_ref().ok_or(Refusal::NoRefresh)?;
         if refresh.config.revoke_url.is_empty() {
@@ -152,7 +148,7 @@ impl Tx<'_> {
                 generation,
                 asked: self.stamp.position,
                 asked_at: self.stamp.at,
-                grace_ms,
+                grace_ms: command.grace_ms,
             }));
             self.put_credential(credential);
         }
@@ -179,12 +175,8 @@ impl Tx<'_> {
         // `minted_value`.
         let old =
             old.filter(|v| v.generation == pending.generation && v.position.0 > refresh.epoch.0);
-        self.release_tokens(
-            &credential.id,
-            refresh,
-            &pending,
-            old.as_ref().map(|old| old.generation),
-        );
+        let generation = old.as_ref().map(|old| old.generation);
+        self.release_tokens(&credential.id, refresh, &pending, generation);
 
         let token = old.as_ref().and_then(|v| v.outputs.get(&credential.id.key));
         let (Some(old), Some(token)) = (&old, token) else {
@@ -216,21 +208,9 @@ impl Tx<'_> {
     /// the revocation ends if its tokens have expired or it has run out of time, and it ends or is
     /// held if it would cut off another holder of the grant.
     pub(crate) fn claim_revocation(&mut self, command: &ClaimRevocation) -> Outcome {
-        let ClaimRevocation {
-            revocation: ref id,
-            owner,
-            session,
-            shard_epoch,
-            expected_tries,
-        } = *command;
-        let (mut revocation, mut work) = self.load_open_revocation(id)?;
-
-        let owns = self
-            .state
-            .shards
-            .get(&revocation.shard)
-            .is_some_and(|a| (a.replica, a.session, a.epoch) == (owner, session, shard_epoch));
-        if !owns {
+        let (owner, session) = (command.owner, command.session);
+        let (revocation, mut work) = self.load_open_revocation(&command.revocation)?;
+        if !self.is_assigned(revocation.shard, (owner, session, command.shard_epoch)) {
             return Err(Refusal::NotOwner);
         }
 
@@ -238,7 +218,7 @@ impl Tx<'_> {
 
         // Refuse a duplicate claim, and one that comes during a backoff or while an earlier claim
         // is still valid.
-        if work.tries != expected_tries || now < work.next_at() {
+        if work.tries != command.expected_tries || now < work.next_at() {
             return Err(Refusal::RevocationNotDue);
         }
 
@@ -261,21 +241,15 @@ impl Tx<'_> {
             is_outdated: false,
         });
         let attempt = Attempt(work.tries.into());
-        revocation.stage = Stage::Open(work);
-        self.put_revocation(revocation);
+        self.put_open_revocation(revocation, work);
         Ok(Done::Granted { attempt })
     }
 
     /// Records the result of an attempt, and either ends the revocation or schedules the next
     /// attempt.
     pub(crate) fn settle_revocation(&mut self, command: &SettleRevocation) -> Outcome {
-        let SettleRevocation {
-            revocation: ref id,
-            tries,
-            ref failure,
-        } = *command;
-        let (mut revocation, mut work) = self.load_open_revocation(id)?;
-        if work.tries != tries {
+        let (revocation, mut work) = self.load_open_revocation(&command.revocation)?;
+        if work.tries != command.tries {
             return Err(Refusal::RevocationNotDue);
         }
 
@@ -285,7 +259,7 @@ impl Tx<'_> {
         };
 
         let now = self.stamp.at;
-        let Some(failure) = failure else {
+        let Some(failure) = &command.failure else {
             if !claim.is_outdated {
                 // The issuer accepted the request, but that is no success if the token that
                 // programs were using was not part of it.
@@ -301,8 +275,7 @@ impl Tx<'_> {
             // follows.
             work.claim = None;
             work.due_at = now.min(work.until);
-            revocation.stage = Stage::Open(work);
-            self.put_revocation(revocation);
+            self.put_open_revocation(revocation, work);
             return Ok(Done::Settled);
         };
 
@@ -320,22 +293,20 @@ impl Tx<'_> {
         }
 
         work.claim = None;
-        revocation.stage = Stage::Open(work);
-        self.put_revocation(revocation);
+        self.put_open_revocation(revocation, work);
         Ok(Done::Settled)
     }
 
     /// Stores the token that an attempt has minted, for an issuer that revokes a grant only with a
     /// live access token.
     pub(crate) fn renew_revocation(&mut self, command: &RenewRevocation) -> Outcome {
-        let (mut revocation, mut work) = self.load_open_revocation(&command.revocation)?;
+        let (revocation, mut work) = self.load_open_revocation(&command.revocation)?;
         let lifetime =
             crate::refresh::lifetime_ms(&self.settings(), &work.config, command.lifetime_ms);
         work.tokens = vec![command.token.clone()];
         work.token_ends_at = Some(self.stamp.at + Duration::from_millis(lifetime));
         work.material.extend(command.new_material.clone());
-        revocation.stage = Stage::Open(work);
-        self.put_revocation(revocation);
+        self.put_open_revocation(revocation, work);
         Ok(Done::Ok)
     }
 
@@ -351,11 +322,7 @@ impl Tx<'_> {
         result: Option<&SealedMint>,
     ) -> bool {
         let awaiting = |r: &&Arc<Revocation>| r.work().is_some_and(|w| w.awaits == Some(ticket));
-        let known = self
-            .state
-            .revocations_of(credential)
-            .find(awaiting)
-            .cloned();
+        let known = self.state.revocations_of(credential).find(awaiting);
         let Some(mut revocation) = known.map(|r| r.as_ref().clone()) else {
             return false;
         };
@@ -366,9 +333,7 @@ impl Tx<'_> {
                 revocation.has_lost_mint = false;
                 work.tokens
                     .extend(mint.outputs.get(&credential.key).cloned());
-                let new = mint.new_material.iter();
-                work.material
-                    .extend(new.map(|(n, s)| (n.clone(), s.clone())));
+                work.material.extend(mint.new_material.clone());
                 if let Some(claim) = &mut work.claim {
                     claim.is_outdated = true;
                 }

@@ -42,6 +42,12 @@ impl Tx<'_> {
         }
     }
 
+    /// Stores a revocation with its changed work.
+    pub(crate) fn put_open_revocation(&mut self, mut revocation: Revocation, work: Box<Work>) {
+        revocation.stage = Stage::Open(work);
+        self.put_revocation(revocation);
+    }
+
     /// Ends a revocation: drops its secrets, writes an audit record, and stores the result in place
     /// of the work. The result for a derived credential is stored only if it is a failure.
     pub(crate) fn end_revocation(
@@ -105,16 +111,13 @@ impl Tx<'_> {
 
     /// Removes the oldest result of a group that has exceeded its limit.
     fn forget_ended(&mut self, group: ResultGroup) {
-        let ended = self
-            .state
-            .revocations
-            .iter()
-            .filter_map(|(id, r)| match &r.stage {
-                Stage::Ended(ended) if self.result_group(&ended.end) == group => {
-                    Some((ended.position, id))
-                }
-                Stage::Ended(_) | Stage::Open(_) => None,
-            });
+        let all = self.state.revocations.iter();
+        let ended = all.filter_map(|(id, r)| match &r.stage {
+            Stage::Ended(ended) if self.result_group(&ended.end) == group => {
+                Some((ended.position, id))
+            }
+            Stage::Ended(_) | Stage::Open(_) => None,
+        });
         let limit = if group == ResultGroup::Done {
             ENDED_MAX
         } else {
