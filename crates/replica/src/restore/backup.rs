@@ -130,13 +130,13 @@ fn read_chunks(
     let damaged = |problem: &str| BackupError::Damaged(problem.to_owned());
     let mut head = [0; 8];
     file.read_exact(&mut head).map_err(ended)?;
-    let version = head.strip_prefix(MAGIC);
-    match version.ok_or_else(|| damaged("the file is not a backup"))? {
-        [VERSION] => {}
-        other => {
-            let (found, known) = (other.first().copied().unwrap_or(0).into(), VERSION.into());
-            return Err(Newer { found, known }.into());
-        }
+    let [magic @ .., version] = head;
+    if magic != *MAGIC {
+        return Err(damaged("the file is not a backup"));
+    }
+    if version != VERSION {
+        let (found, known) = (version.into(), VERSION.into());
+        return Err(Newer { found, known }.into());
     }
 
     let wrapped: WrappedKey =

@@ -21,13 +21,14 @@ use crate::raft::stored::StoredLogId;
 use crate::raft::{LogId, Peer, SnapshotMeta, StoredMembership};
 use crate::storage::disk::{self, DataDir, FILES};
 use crate::storage::durable::{Hold, create_dir, remove};
-use crate::storage::format::{CHECKPOINT, GUARD, IDENTITY, LOST_DATA, STORE};
+use crate::storage::format::{CHECKPOINT, GUARD, IDENTITY, LOST_DATA};
 use crate::storage::identity::{ClusterId, DiskIdentity, Member};
 use crate::storage::inspect::{copy_files, whole_state};
 use crate::storage::legacy;
 use crate::storage::log::scan::Head;
 use crate::storage::salvage::Salvage;
 use crate::storage::state::checkpoint::Checkpoint;
+use crate::storage::state::rebuild::StoreHome;
 use crate::time::clock::{SharedClock, SystemClock};
 
 /// The copy of the remaining replica's files, below the new data directory.
@@ -72,7 +73,7 @@ fn unusable(data_dir: &Path, problem: &str) -> Error {
 /// # Errors
 /// [`Error::Config`] if the directory was used before.
 pub async fn restore(config: &Config, state: State) -> Result<Restarted, Error> {
-    begin(config, state, None).await
+    begin(config, state, None, suspend_access).await
 }
 
 /// The result of [`Survivor::recover`].
@@ -148,10 +149,9 @@ impl Survivor {
     /// # Errors
     /// [`Error::Config`] if the directory was used before.
     pub async fn recover(self, config: &Config) -> Result<Recovered, Error> {
-        Ok(Recovered {
-            restarted: begin(config, self.state, Some(self.replica)).await?,
-            missing: self.missing,
-        })
+        let restarted = begin(config, self.state, Some(self.replica), suspend_access).await?;
+        let missing = self.missing;
+        Ok(Recovered { restarted, missing })
     }
 }
 
@@ -166,13 +166,17 @@ async fn intact_state(
         return Ok((whole_state(survivor, copy).await?, Vec::new()));
     }
     copy_files(survivor, copy).await?;
-    let copy = copy.to_owned();
+    let home = StoreHome {
+        data_dir: copy.to_owned(),
+        installation,
+        cache: CACHE_BYTES,
+        hold: Hold::default(),
+    };
     disk::blocking(move || {
-        let read =
-            || Salvage::read(&copy, installation, CACHE_BYTES, &Hold::default())?.into_state();
+        let read = || Salvage::read(&home)?.into_state();
         // sled may hang on what a power cut has left, so it is opened only if the other files are
         // not enough.
-        let (store, aside) = (copy.join(STORE), copy.join("aside"));
+        let (store, aside) = (home.path(), home.data_dir.join("aside"));
         let has_store = fs::rename(&store, &aside).is_ok();
         let (state, missing) = read()?;
         if missing.is_empty() || !has_store {
@@ -184,17 +188,9 @@ async fn intact_state(
     .await
 }
 
-async fn begin(
-    config: &Config,
-    state: State,
-    survivor: Option<ReplicaId>,
-) -> Result<Restarted, Error> {
-    begin_with(config, state, survivor, suspend_access).await
-}
-
 /// Turns `state` into that of a new cluster, and writes its data directory. `adjust` can change the
 /// state before it is written.
-pub(crate) async fn begin_with(
+pub(crate) async fn begin(
     config: &Config,
     mut state: State,
     survivor: Option<ReplicaId>,
@@ -244,13 +240,11 @@ fn write(path: &Path, identity: &DiskIdentity, me: Peer, state: &State) -> Resul
     create_dir(path)?;
     let (hold, installation) = (Hold::lock(path)?, identity.installation);
     Checkpoint::new(&path.join(CHECKPOINT), installation, hold.clone()).write(&meta, state)?;
-    disk::create(
-        path,
-        &Head {
-            installation,
-            vote: None,
-            purged: Some(BEGIN),
-        },
-    )?;
+    let head = Head {
+        installation,
+        vote: None,
+        purged: Some(BEGIN),
+    };
+    disk::create(path, &head)?;
     identity.write(&path.join(IDENTITY))
 }

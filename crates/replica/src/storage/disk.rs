@@ -24,8 +24,7 @@ use crate::storage::log::scan::{self, Head};
 use crate::storage::machine::Machine;
 use crate::storage::salvage::{self, Salvage};
 use crate::storage::state::checkpoint::Checkpoint;
-use crate::storage::state::rebuild::StorePlace;
-use crate::storage::state::recorder::StoreHome;
+use crate::storage::state::rebuild::StoreHome;
 use crate::time::clock::SharedClock;
 
 /// The files and directories that this crate keeps in a data directory. The identity is last, so
@@ -96,13 +95,19 @@ impl DataDir {
             identity.write(&path.join(IDENTITY))?;
         }
 
+        let home = StoreHome {
+            data_dir: path.to_owned(),
+            installation: identity.installation,
+            cache,
+            hold: hold.clone(),
+        };
         let open_log = || {
             legacy::upgrade(path, cache, &hold)?;
             LogStore::open(&path.join(LOG), &path.join(GUARD), hold.clone())
         };
         let mut log = match (open_log(), identity.member) {
             (Err(StoreError::Damaged(damage)), Some(me)) if !legacy::is_used(path) => {
-                if !Salvage::read(path, identity.installation, cache, &hold)?.repair(me.replica)? {
+                if !Salvage::read(&home)?.repair(me.replica)? {
                     return Err(damage.into());
                 }
                 tracing::warn!(%damage, "replaced a damaged log by what is intact; check this disk");
@@ -118,12 +123,7 @@ impl DataDir {
         identity.store(path)?;
 
         let checkpoint = Checkpoint::new(&path.join(CHECKPOINT), head.installation, hold.clone());
-        let place = StorePlace {
-            path: &path.join(STORE),
-            cache,
-            hold: &hold,
-        };
-        let first = place.open(&checkpoint, &head)?;
+        let first = home.open(&checkpoint, &head)?;
         if first.index() > log.reader.last().map(|id| id.index) {
             // The state can be ahead of the log, because an entry is applied once a majority has
             // it, perhaps without this replica. Raft then purges the log up to the state, so the
@@ -132,12 +132,6 @@ impl DataDir {
         }
         log.follow(checkpoint.covered());
 
-        let home = StoreHome {
-            data_dir: path.to_owned(),
-            installation: identity.installation,
-            cache,
-            hold: hold.clone(),
-        };
         let mut machine = Machine::start(first, home, checkpoint, clock)?;
 
         // Apply the entries that are known to be committed. The replica may need the addresses and

@@ -46,9 +46,8 @@ pub async fn inspect(data_dir: &Path, scratch: &Path) -> Result<Inspection, Erro
             Err(Damage::new("guard", "missing").into())
         };
     }
-    Ok(Inspection::Intact(Box::new(
-        whole_state(data_dir, scratch).await?,
-    )))
+    let state = whole_state(data_dir, scratch).await?;
+    Ok(Inspection::Intact(Box::new(state)))
 }
 
 /// What a running replica locks: its directory, or up to release 0.1.1 the file of sled.

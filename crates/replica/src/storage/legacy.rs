@@ -61,13 +61,11 @@ pub(crate) fn upgrade(dir: &Path, cache: u64, hold: &Hold) -> Result<(), StoreEr
     converted?;
 
     Store::unmark(&old)?;
-    slots::create(
-        &dir.join(GUARD),
-        &GuardClaims {
-            format: FORMAT,
-            ..guarded
-        },
-    )?;
+    let claims = GuardClaims {
+        format: FORMAT,
+        ..guarded
+    };
+    slots::create(&dir.join(GUARD), &claims)?;
     remove(&old)
 }
 

@@ -18,12 +18,12 @@ use openraft::EntryPayload;
 
 use crate::raft::stored::{Ballot, StoredLogId};
 use crate::raft::{Entry, SnapshotMeta};
-use crate::storage::durable::{Hold, StoreError, remove, slots, sync_dir, write_file};
+use crate::storage::durable::{StoreError, remove, slots, sync_dir, write_file};
 use crate::storage::format::{CHECKPOINT, DAMAGED_LOG, FORMAT, GUARD, LOG, LOST_DATA, STORE};
 use crate::storage::log::guard::GuardClaims;
 use crate::storage::log::scan::{self, HEAD, Head};
 use crate::storage::state::checkpoint::Checkpoint;
-use crate::storage::state::rebuild::StorePlace;
+use crate::storage::state::rebuild::StoreHome;
 
 /// The log while it is built, and the one that it replaces.
 const NEW_LOG: &str = "log.new";
@@ -45,20 +45,15 @@ pub(crate) struct Salvage<'a> {
 }
 
 impl<'a> Salvage<'a> {
-    /// Reads every file of `dir`. Blocks.
-    pub(crate) fn read(
-        dir: &'a Path,
-        installation: InstallationId,
-        cache: u64,
-        hold: &Hold,
-    ) -> Result<Self, StoreError> {
-        let checkpoint = Checkpoint::new(&dir.join(CHECKPOINT), installation, hold.clone());
+    /// Reads every file of the data directory. Blocks.
+    pub(crate) fn read(home: &'a StoreHome) -> Result<Self, StoreError> {
+        let (dir, installation) = (&home.data_dir, home.installation);
+        let checkpoint = Checkpoint::new(&dir.join(CHECKPOINT), installation, home.hold.clone());
         let (meta, state) = intact(checkpoint.read())?.unwrap_or_default();
         let mut base = (meta, Arc::new(state));
-        let path = &dir.join(STORE);
         let covered = base.0.last_log_id.map(|id| id.index);
-        if path.exists()
-            && let Ok(stored) = (StorePlace { path, cache, hold }).read(installation, covered)
+        if home.path().exists()
+            && let Ok(stored) = home.read(covered)
         {
             base = (stored.meta, stored.state);
         }

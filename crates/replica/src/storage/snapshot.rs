@@ -189,6 +189,7 @@ fn check_trailer(
     records: u64,
     hash: u64,
 ) -> Result<(), BadRecord> {
+    let damaged = |problem: &str| BadRecord::Damaged(problem.to_owned());
     if records != trailer.records {
         return Err(damaged("the snapshot is incomplete"));
     }
@@ -196,10 +197,6 @@ fn check_trailer(
         return Err(damaged("the snapshot's hash does not match"));
     }
     Ok(())
-}
-
-fn damaged(problem: &str) -> BadRecord {
-    BadRecord::Damaged(problem.to_owned())
 }
 
 #[cfg(test)]

@@ -102,7 +102,7 @@ pub async fn migrate(config: &Config, directories: &[PathBuf]) -> Result<Migrate
     };
 
     // The replica gets a new id: its empty journal says nothing about the tickets of the old ones.
-    let restarted = new_cluster::begin_with(config, state, None, keep_refreshing).await?;
+    let restarted = new_cluster::begin(config, state, None, keep_refreshing).await?;
     Ok(Migrated {
         restarted,
         replayed,

@@ -11,7 +11,6 @@
 pub(crate) const CHUNK_BYTES: usize = 4_000;
 
 const HEADER: usize = 6;
-const NUMBER: usize = 2;
 
 /// A stored chunk: key and value.
 pub(crate) type Chunk = (Vec<u8>, Vec<u8>);
@@ -46,8 +45,8 @@ pub(crate) fn chunk_key(key: &[u8], number: u16) -> Vec<u8> {
 
 /// The record's key and the chunk's number.
 pub(crate) fn parse_key(chunk_key: &[u8]) -> Option<(&[u8], u16)> {
-    let (key, number) = chunk_key.split_at_checked(chunk_key.len().checked_sub(NUMBER)?)?;
-    Some((key, u16::from_be_bytes(number.try_into().ok()?)))
+    let (key, number) = chunk_key.split_last_chunk()?;
+    Some((key, u16::from_be_bytes(*number)))
 }
 
 /// The content of a valid chunk.
@@ -56,8 +55,6 @@ pub(crate) struct Content<'a> {
     pub(crate) count: u16,
     /// Its part of the record.
     pub(crate) bytes: &'a [u8],
-    /// A 64-bit hash of its checksum, which is added to the table's [`Digest`].
-    pub(crate) weight: u64,
 }
 
 /// Checks a chunk. `None` if it is damaged.
@@ -70,7 +67,6 @@ pub(crate) fn open<'a>(table: &str, chunk_key: &[u8], bytes: &'a [u8]) -> Option
     Some(Content {
         count: u16::from_be_bytes(header[4..].try_into().ok()?),
         bytes: payload,
-        weight: weight(sum),
     })
 }
 
@@ -79,18 +75,14 @@ fn checksum(table: &str, chunk_key: &[u8], rest: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c_append(sum, chunk_key), rest)
 }
 
-/// Spreads a chunk's checksum over 64 bits for the digest, with the finalizer of SplitMix64.
-fn weight(sum: u32) -> u64 {
+/// What an intact chunk adds to a [`Digest`]: its checksum, spread over 64 bits with the finalizer
+/// of SplitMix64.
+pub(crate) fn weight_of(bytes: &[u8]) -> u64 {
+    let sum = bytes.first_chunk().copied().map_or(0, u32::from_be_bytes);
     let mut z = u64::from(sum).wrapping_add(0x9e37_79b9_7f4a_7c15);
     z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
     z ^ (z >> 31)
-}
-
-/// The weight of a chunk that is known to be intact.
-pub(crate) fn weight_of(bytes: &[u8]) -> u64 {
-    let sum = bytes.get(..4).and_then(|b| b.try_into().ok());
-    weight(sum.map_or(0, u32::from_be_bytes))
 }
 
 /// The sum over all chunks of a table, in any order. It detects missing and outdated chunks.

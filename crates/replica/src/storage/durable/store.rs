@@ -98,18 +98,15 @@ impl Store {
                 }
             }
             // A crash directly after the creation leaves an empty store without a format.
-            None if self.is_empty()? => {
-                let format = FORMAT.to_be_bytes().to_vec();
-                meta.apply(vec![(FORMAT_KEY.to_vec(), Some(format))])
-            }
+            None if self.is_empty()? => meta.put(FORMAT_KEY, &FORMAT.to_be_bytes()),
             None => Err(Damage::new("meta/format", "missing").into()),
         }
     }
 
     fn is_empty(&self) -> Result<bool, StoreError> {
-        for name in self.table_names() {
-            let table = self.table(&name)?;
-            if !table.is_empty() {
+        for name in self.0.db.tree_names() {
+            let name = String::from_utf8_lossy(&name);
+            if name != "__sled__default" && !self.table(&name)?.is_empty() {
                 return Ok(false);
             }
         }
@@ -130,15 +127,6 @@ impl Store {
             .open_tree(name)
             .map_err(StoreError::sled(format!("table {name}")))?;
         Ok(Table::new(tree, name, self))
-    }
-
-    /// The names of all tables.
-    pub(crate) fn table_names(&self) -> Vec<String> {
-        let own = |name: &sled::IVec| name.as_ref() != b"__sled__default";
-        let names = self.0.db.tree_names().into_iter().filter(own);
-        names
-            .map(|name| String::from_utf8_lossy(&name).into_owned())
-            .collect()
     }
 
     /// Removes a table with all its records.

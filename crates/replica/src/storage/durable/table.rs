@@ -76,11 +76,10 @@ impl Table {
         self.range(Bound::Unbounded, Bound::Unbounded)
     }
 
-    /// Applies all changes, or none.
-    pub(crate) fn apply(&self, changes: Vec<TableChange>) -> Result<(), StoreError> {
-        let mut ignored = Digest::default();
-        let staged = self.stage(changes, &mut ignored)?;
-        self.commit(staged)
+    /// Writes one record that is not counted in any digest.
+    pub(crate) fn put(&self, key: &[u8], value: &[u8]) -> Result<(), StoreError> {
+        let change = (key.to_vec(), Some(value.to_vec()));
+        self.commit(self.stage(vec![change], &mut Digest::default())?)
     }
 
     /// Prepares changes for `commit`, and updates `digest` as if they were applied.
@@ -181,38 +180,28 @@ impl Records<'_> {
         &mut self,
         first: (sled::IVec, sled::IVec),
     ) -> Result<(Vec<u8>, Vec<u8>), StoreError> {
-        let label = self.table.label.clone();
+        let table = self.table;
         let (mut chunk_key, mut bytes) = first;
-        let (key, number) = chunk::parse_key(&chunk_key)
-            .map(|(key, number)| (key.to_vec(), number))
-            .ok_or_else(|| self.table.damaged(&chunk_key))?;
-        let damaged = |table: &Table| StoreError::from(table.damaged(&key));
-        if number != 0 {
-            return Err(damaged(self.table));
-        }
+        let (key, _) = chunk::parse_key(&chunk_key).ok_or_else(|| table.damaged(&chunk_key))?;
+        let key = key.to_vec();
         // sled evicts pages only after about 16,000 accesses, and a scan counts as one access for
         // each page. Without this lookup, a scan leaves hundreds of MiB in a cache of any capacity.
-        drop(self.table.tree.get(&chunk_key));
+        drop(table.tree.get(&chunk_key));
 
         let mut value = Vec::new();
         let mut next = 0;
         loop {
-            let content = chunk::open(&label, &chunk_key, &bytes);
-            let content = content.ok_or_else(|| damaged(self.table))?;
-            if chunk::parse_key(&chunk_key) != Some((&key, next)) {
-                return Err(damaged(self.table));
-            }
+            let content = chunk::open(&table.label, &chunk_key, &bytes)
+                .filter(|_| chunk::parse_key(&chunk_key) == Some((&key, next)))
+                .ok_or_else(|| table.damaged(&key))?;
             value.extend_from_slice(content.bytes);
-            self.digest.add(content.weight);
+            self.digest.add(chunk::weight_of(&bytes));
             next += 1;
             if next == content.count {
                 return Ok((key, value));
             }
-            (chunk_key, bytes) = match self.chunks.next() {
-                Some(Ok(chunk)) => chunk,
-                Some(Err(e)) => return Err(StoreError::sled(self.table.describe(&key))(e)),
-                None => return Err(damaged(self.table)),
-            };
+            let chunk = self.chunks.next().ok_or_else(|| table.damaged(&key))?;
+            (chunk_key, bytes) = chunk.map_err(|e| StoreError::sled(table.describe(&key))(e))?;
         }
     }
 }

@@ -5,7 +5,7 @@
 //! resort, if the checkpoint is damaged.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::path::Path;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use evermint_core::id::InstallationId;
@@ -15,16 +15,23 @@ use super::checkpoint::Checkpoint;
 use super::tables::{self, FirstState, StoredState};
 use crate::raft::SnapshotMeta;
 use crate::storage::durable::{Damage, Hold, Store, StoreError, remove};
+use crate::storage::format::STORE;
 use crate::storage::log::scan::Head;
 
-/// The place and the settings of a state store.
-pub(crate) struct StorePlace<'a> {
-    pub(crate) path: &'a Path,
+/// The data directory in which the state store is kept.
+pub(crate) struct StoreHome {
+    pub(crate) data_dir: PathBuf,
+    pub(crate) installation: InstallationId,
     pub(crate) cache: u64,
-    pub(crate) hold: &'a Hold,
+    pub(crate) hold: Hold,
 }
 
-impl StorePlace<'_> {
+impl StoreHome {
+    /// The directory of the store.
+    pub(crate) fn path(&self) -> PathBuf {
+        self.data_dir.join(STORE)
+    }
+
     /// Returns the state from which the log with `head` continues: that of the store if it was
     /// closed cleanly, and otherwise that of the checkpoint. Rewrites a damaged checkpoint from the
     /// store. Blocks.
@@ -40,7 +47,7 @@ impl StorePlace<'_> {
         let covered = match checkpoint.check(purged) {
             Ok(meta) => meta.last_log_id.map(|id| id.index),
             Err(StoreError::Damaged(damage)) => {
-                let Ok(stored) = self.read(head.installation, purged) else {
+                let Ok(stored) = self.read(purged) else {
                     return Err(damage.into());
                 };
                 tracing::warn!(%damage, "writing the checkpoint again, from the state store");
@@ -50,13 +57,13 @@ impl StorePlace<'_> {
             Err(error) => return Err(error),
         };
 
-        let reason = if Store::was_closed(self.path) {
-            match self.read(head.installation, covered) {
+        let reason = if Store::was_closed(&self.path()) {
+            match self.read(covered) {
                 Ok(stored) => return Ok(FirstState::Stored(stored)),
                 Err(StoreError::Newer(newer)) => return Err(newer.into()),
                 Err(error) => error.to_string(),
             }
-        } else if self.path.exists() {
+        } else if self.path().exists() {
             "the replica did not stop in good order".to_owned()
         } else {
             "there is none".to_owned()
@@ -71,7 +78,7 @@ impl StorePlace<'_> {
         }
 
         let (meta, state) = checkpoint.read()?;
-        remove(self.path)?;
+        remove(&self.path())?;
         let state = Arc::new(state);
         Ok(FirstState::Unwritten { meta, state })
     }
@@ -79,13 +86,12 @@ impl StorePlace<'_> {
     /// Replaces the store, which must not be open, by new files that contain `state`. Blocks.
     pub(crate) fn create(
         &self,
-        installation: InstallationId,
         meta: SnapshotMeta,
         state: Arc<State>,
     ) -> Result<StoredState, StoreError> {
-        remove(self.path)?;
-        let store = Store::open(self.path, self.cache, self.hold.clone())?;
-        tables::set_installation(&store, installation)?;
+        remove(&self.path())?;
+        let store = Store::open(&self.path(), self.cache, self.hold.clone())?;
+        tables::set_installation(&store, self.installation)?;
         let stored = StoredState::write(store, meta, state)?;
 
         // Until this sync, the checkpoint is the only copy of the state on the disk.
@@ -94,15 +100,11 @@ impl StorePlace<'_> {
     }
 
     /// Reads the store, which has to have the entries up to `needed`.
-    pub(crate) fn read(
-        &self,
-        installation: InstallationId,
-        needed: Option<u64>,
-    ) -> Result<StoredState, StoreError> {
+    pub(crate) fn read(&self, needed: Option<u64>) -> Result<StoredState, StoreError> {
         let damage = |problem: &str| StoreError::from(Damage::new("state store", problem));
         let read = || {
-            let store = Store::open(self.path, self.cache, self.hold.clone())?;
-            if tables::installation(&store)? != Some(installation) {
+            let store = Store::open(&self.path(), self.cache, self.hold.clone())?;
+            if tables::installation(&store)? != Some(self.installation) {
                 return Err(damage("empty, or of another installation"));
             }
             let stored = StoredState::read(store)?;

@@ -11,11 +11,9 @@
 
 use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use evermint_core::id::InstallationId;
 use evermint_core::port::Touched;
 use evermint_core::state::State;
 use evermint_core::version::Feature;
@@ -26,12 +24,11 @@ use tokio_util::sync::CancellationToken;
 
 use super::content::Content;
 use super::layout::{self, TableRow};
-use super::rebuild::StorePlace;
+use super::rebuild::StoreHome;
 use super::tables::{FirstState, StoredState, write_rows};
 use crate::raft::SnapshotMeta;
 use crate::raft::digests::StateDigest;
-use crate::storage::durable::{Damage, Digest, Hold, Store, StoreError, Table, bytes_in, remove};
-use crate::storage::format::STORE;
+use crate::storage::durable::{Damage, Digest, Store, StoreError, Table, bytes_in, remove};
 use crate::storage::probe::has_room_for;
 use crate::storage::view::Views;
 
@@ -99,14 +96,6 @@ pub(crate) struct Rewrite {
 
 /// The waiting request.
 pub(crate) type Rewrites = Arc<Mutex<Option<Rewrite>>>;
-
-/// The data directory in which a recorder keeps the store.
-pub(crate) struct StoreHome {
-    pub(crate) data_dir: PathBuf,
-    pub(crate) installation: InstallationId,
-    pub(crate) cache: u64,
-    pub(crate) hold: Hold,
-}
 
 /// The handle of the thread that writes the store. The thread exits when this is dropped, after all
 /// changes are written.
@@ -307,7 +296,7 @@ impl Writer {
         };
 
         tracing::error!(%error, "cannot write the state store; the log still has all data, and the store will be rebuilt");
-        let path = self.home.data_dir.join(STORE);
+        let path = self.home.path();
         self.failure = Some((Instant::now(), bytes_in(&path)));
         if let Err(error) = remove(&path) {
             tracing::warn!(%error, "cannot remove the failed state store");
@@ -321,19 +310,10 @@ impl Writer {
     }
 
     fn rebuild(&mut self) -> Result<(), StoreError> {
-        let place = StorePlace {
-            path: &self.home.data_dir.join(STORE),
-            cache: self.home.cache,
-            hold: &self.home.hold,
-        };
-        let stored = place.create(
-            self.home.installation,
-            self.meta.clone(),
-            self.state.clone(),
-        )?;
+        let stored = self.home.create(self.meta.clone(), self.state.clone())?;
 
         self.stored = Some(stored.into());
-        self.rebuilt_bytes = bytes_in(place.path);
+        self.rebuilt_bytes = bytes_in(&self.home.path());
         self.failure = None;
         Ok(())
     }
@@ -358,7 +338,7 @@ impl Writer {
         }
 
         let limit = explained.max(2 * self.rebuilt_bytes) + SPARE_BYTES;
-        let bytes = bytes_in(&self.home.data_dir.join(STORE));
+        let bytes = bytes_in(&self.home.path());
         if bytes > limit {
             tracing::debug!(bytes, limit, "replacing the state store to reclaim space");
             self.close();
@@ -389,16 +369,10 @@ impl Writer {
 
         let index = self.meta.last_log_id.map_or(0, |applied| applied.index);
         let changes = layout::changes(&self.state, index, rows);
-        write_rows(
-            &stored.store,
-            &stored.table,
-            changes,
-            &self.meta,
-            &mut stored.digest,
-        )?;
-        stored.store.sync()?;
-
-        stored.store.set_sound(true);
+        let (store, table) = (&stored.store, &stored.table);
+        write_rows(store, table, changes, &self.meta, &mut stored.digest)?;
+        store.sync()?;
+        store.set_sound(true);
         self.stored = Some(stored);
         Ok(())
     }
@@ -436,12 +410,14 @@ impl RecordChanges {
 
 #[cfg(test)]
 mod tests {
-    use evermint_core::id::Workspace;
+    use evermint_core::id::{InstallationId, Workspace};
     use evermint_core::record::Key;
     use evermint_core::version::LEVEL_11;
 
     use super::*;
     use crate::raft::stored::StoredLogId;
+    use crate::storage::durable::Hold;
+    use crate::storage::format::STORE;
 
     #[tokio::test]
     async fn large_changes_reach_the_store_and_the_states_between_writes_are_dropped() {

@@ -122,10 +122,7 @@ impl StoredState {
             write_rows(&store, &table, changes, &meta, &mut digest)?;
         }
 
-        let pointer = (old + 1).to_be_bytes().to_vec();
-        store
-            .meta()?
-            .apply(vec![(TABLE_NUMBER.to_vec(), Some(pointer))])?;
+        store.meta()?.put(TABLE_NUMBER, &(old + 1).to_be_bytes())?;
         store.drop_table(&table_name(old))?;
         store.set_sound(true);
         Ok(Self {
@@ -154,10 +151,8 @@ pub(crate) fn set_installation(
     store: &Store,
     installation: InstallationId,
 ) -> Result<(), StoreError> {
-    let bytes = installation.0.to_be_bytes().to_vec();
-    store
-        .meta()?
-        .apply(vec![(INSTALLATION.to_vec(), Some(bytes))])
+    let bytes = installation.0.to_be_bytes();
+    store.meta()?.put(INSTALLATION, &bytes)
 }
 
 fn table_number(store: &Store) -> Result<u64, StoreError> {
@@ -170,14 +165,6 @@ fn table_number(store: &Store) -> Result<u64, StoreError> {
 
 fn table_name(table_number: u64) -> String {
     format!("{TABLE_LABEL}-{table_number}")
-}
-
-fn encode_summary(meta: &SnapshotMeta, digest: Digest) -> Vec<u8> {
-    encode(&TableSummary {
-        applied: meta.last_log_id.map(StoredLogId::from),
-        members: (&meta.last_membership).into(),
-        digest,
-    })
 }
 
 /// Writes rows, and then their summary. After an interruption, the table does not match its
@@ -202,7 +189,12 @@ pub(super) fn write_rows(
         }
     }
     let mut staged = table.stage(batch, digest)?;
-    staged.add_summary(table, SUMMARY_KEY, &encode_summary(meta, *digest));
+    let summary = TableSummary {
+        applied: meta.last_log_id.map(StoredLogId::from),
+        members: (&meta.last_membership).into(),
+        digest: *digest,
+    };
+    staged.add_summary(table, SUMMARY_KEY, &encode(&summary));
     table.commit(staged)
 }
 
