@@ -12,9 +12,6 @@ pub(crate) const KEY_LEN: usize = 32;
 /// A key that is ready to use. The library clears its memory on drop.
 pub(crate) struct Cipher(LessSafeKey);
 
-/// Authentication failed: the ciphertext, the key or the associated data is wrong.
-pub(crate) struct Forged;
-
 /// An array of random bytes.
 pub(crate) fn random<const N: usize>() -> Result<[u8; N], Error> {
     let mut bytes = [0; N];
@@ -41,17 +38,18 @@ impl Cipher {
         Ok((nonce, buffer))
     }
 
+    /// `None` if the ciphertext, the key or the associated data is wrong.
     pub(crate) fn open(
         &self,
         aad: &[u8],
         nonce: [u8; 12],
         sealed: &[u8],
-    ) -> Result<Zeroizing<Vec<u8>>, Forged> {
+    ) -> Option<Zeroizing<Vec<u8>>> {
         let mut buffer = Zeroizing::new(sealed.to_vec());
         let nonce = Nonce::assume_unique_for_key(nonce);
         let clear = self.0.open_in_place(nonce, Aad::from(aad), &mut buffer);
-        let length = clear.map_err(|_| Forged)?.len();
+        let length = clear.ok()?.len();
         buffer.truncate(length);
-        Ok(buffer)
+        Some(buffer)
     }
 }

@@ -80,19 +80,16 @@ fn wait_for_exit(
 ) -> Result<(ExitStatus, Printed, Printed), CommandError> {
     let (output, error_output) = (reader(child.stdout.take()), reader(child.stderr.take()));
     let left = || deadline.saturating_duration_since(Instant::now());
-
-    let output = output
-        .recv_timeout(left())
-        .map_err(|_| CommandError::Timeout)?;
-    let output = output.map_err(CommandError::Read)?;
+    let receive = |reader: OutputReader| match reader.recv_timeout(left()) {
+        Ok(read) => read.map_err(CommandError::Read),
+        Err(_) => Err(CommandError::Timeout),
+    };
+    let output = receive(output)?;
     if output.len() > OUTPUT_MAX {
         return Err(CommandError::OutputTooLong);
     }
 
-    let error_output = error_output
-        .recv_timeout(left())
-        .map_err(|_| CommandError::Timeout)?;
-    let error_output = error_output.map_err(CommandError::Read)?;
+    let error_output = receive(error_output)?;
 
     loop {
         // A program may close its output before it exits.

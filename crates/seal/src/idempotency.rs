@@ -58,7 +58,7 @@ impl KeyedRequest {
     /// Decrypts the answer; `None` if it belongs to another request.
     pub fn open(&self, sealed: &[u8]) -> Option<Secret> {
         let (nonce, ciphertext) = sealed.split_first_chunk::<12>()?;
-        let mut clear = self.cipher.open(DOMAIN, *nonce, ciphertext).ok()?;
+        let mut clear = self.cipher.open(DOMAIN, *nonce, ciphertext)?;
         Some(Secret::new(std::mem::take(&mut *clear)))
     }
 }

@@ -185,7 +185,7 @@ impl Keyring {
         key.cipher
             .open(&context.associated_data(), sealed.nonce, &sealed.ciphertext)
             .map(|mut clear| Secret::new(std::mem::take(&mut *clear)))
-            .map_err(|_| Error::Refused(context.to_string()))
+            .ok_or_else(|| Error::Refused(context.to_string()))
     }
 
     /// The keyed hash of a refresh token: HMAC-SHA-256 with a key derived from the first data key.
@@ -199,9 +199,7 @@ impl Keyring {
         workspace: Option<&Workspace>,
         token: &Secret,
     ) -> Result<Fingerprint, Error> {
-        let keys = self.keys.read().unwrap_or_else(PoisonError::into_inner);
-        let (_, first) = keys.first_key_value().ok_or(Error::NoDataKey)?;
-        let mut hash = hmac::Context::with_key(&first.fingerprints);
+        let mut hash = self.begin_hash()?;
         hash.update(workspace.map_or("", Workspace::as_str).as_bytes());
         hash.update(b"\n");
         hash.update(token.expose());
@@ -212,15 +210,19 @@ impl Keyring {
 
     /// The HMAC of `parts`, each after its length, with the key of fingerprints.
     pub(crate) fn keyed_hash(&self, parts: &[&[u8]]) -> Result<[u8; KEY_LEN], Error> {
-        let keys = self.keys.read().unwrap_or_else(PoisonError::into_inner);
-        let (_, first) = keys.first_key_value().ok_or(Error::NoDataKey)?;
-        let mut hash = hmac::Context::with_key(&first.fingerprints);
+        let mut hash = self.begin_hash()?;
         for part in parts {
             hash.update(&(part.len() as u64).to_be_bytes());
             hash.update(part);
         }
         let tag = hash.sign();
         Ok(*tag.as_ref().first_chunk().expect("a tag has 32 bytes"))
+    }
+
+    fn begin_hash(&self) -> Result<hmac::Context, Error> {
+        let keys = self.keys.read().unwrap_or_else(PoisonError::into_inner);
+        let (_, first) = keys.first_key_value().ok_or(Error::NoDataKey)?;
+        Ok(hmac::Context::with_key(&first.fingerprints))
     }
 
     fn key(&self, id: DataKeyId) -> Option<Arc<DataKey>> {
@@ -260,7 +262,7 @@ impl Keyring {
         let opened = kek
             .wrapping()
             .open(WRAP, wrapped.nonce, &wrapped.ciphertext);
-        opened.map_err(|_| Error::DamagedDataKey(id))
+        opened.ok_or(Error::DamagedDataKey(id))
     }
 
     fn unwrap_key(&self, id: DataKeyId, wrapped: &WrappedKey) -> Result<DataKey, Error> {

@@ -68,7 +68,7 @@ impl LoginKey {
     /// Decrypts the content; `None` for another secret, stage or browser.
     pub fn open(&self, sealed: &[u8]) -> Option<Secret> {
         let (nonce, ciphertext) = sealed.split_first_chunk::<12>()?;
-        let mut clear = self.cipher.open(DOMAIN, *nonce, ciphertext).ok()?;
+        let mut clear = self.cipher.open(DOMAIN, *nonce, ciphertext)?;
         Some(Secret::new(std::mem::take(&mut *clear)))
     }
 }
