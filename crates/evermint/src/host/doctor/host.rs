@@ -39,11 +39,7 @@ pub(super) async fn check(settings: &Settings, findings: &mut CheckResults) {
     {
         certificate(path, wall_ms(), findings);
     }
-    // A replica without peers works with any certificate, so a fault is only a warning.
-    if let Some(fault) = peer_certificate_fault(settings) {
-        let remedy = "correct the file before you start or restart this replica";
-        findings.warning("certificates", fault, remedy);
-    }
+    peer_certificate(settings, findings);
     for peer in &settings.peers {
         match connect(peer).await {
             Ok(()) => findings.ok("peers", format!("{peer} accepts connections")),
@@ -140,6 +136,14 @@ pub(super) fn peer_certificate_fault(settings: &Settings) -> Option<String> {
     let files = settings.peer_tls_files()?;
     let error = files.check(settings.peer_advertise.as_deref()).err()?;
     Some(error.to_string())
+}
+
+/// A replica without peers works with any certificate, so a fault is only a warning.
+fn peer_certificate(settings: &Settings, findings: &mut CheckResults) {
+    if let Some(fault) = peer_certificate_fault(settings) {
+        let remedy = "correct the file before you start or restart this replica";
+        findings.warning("certificates", fault, remedy);
+    }
 }
 
 /// Checks the certificate in a file that expires first.
