@@ -61,7 +61,6 @@ pub(crate) struct SandboxIndex {
     running_by_expiry: OrdSet<(UnixMs, IdBytes)>,
     suspended_by_expiry: OrdSet<(UnixMs, IdBytes)>,
     suspended: OrdSet<IdBytes>,
-
     in_workspace: OrdMap<(Workspace, Activity), u32>,
     of_backend: OrdMap<ClientId, u32>,
     /// Counts the sandboxes that have each derived credential.
@@ -79,7 +78,6 @@ struct Entries {
     running_by_expiry: Option<(UnixMs, IdBytes)>,
     suspended_by_expiry: Option<(UnixMs, IdBytes)>,
     suspended: Option<IdBytes>,
-
     in_workspace: Vec<(Workspace, Activity)>,
     of_backend: Vec<ClientId>,
     narrowed: Vec<(CredentialId, Activity)>,
@@ -100,7 +98,6 @@ impl Entries {
             by_workspace: Some((sandbox.workspace.clone(), age)),
             by_backend: sandbox.backend.map(|client| (client.0.to_be_bytes(), age)),
             by_provider: Vec::from_iter(sandbox.providers.iter().map(|p| (p.0.to_be_bytes(), id))),
-
             in_workspace: vec![(sandbox.workspace.clone(), activity)],
             of_backend: Vec::from_iter(sandbox.backend),
             narrowed: derived::attached_to(sandbox)
@@ -146,7 +143,6 @@ impl SandboxIndex {
             new.suspended_by_expiry,
         );
         replace(&mut self.suspended, old.suspended, new.suspended);
-
         recount(&mut self.in_workspace, old.in_workspace, new.in_workspace);
         recount(&mut self.of_backend, old.of_backend, new.of_backend);
         recount(&mut self.narrowed, old.narrowed, new.narrowed);

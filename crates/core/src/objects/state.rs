@@ -436,6 +436,7 @@ impl State {
         // Inserting copies part of a shared index even if the entry is unchanged, so both branches
         // look it up first.
         let name = (provider.workspace.clone(), provider.name.clone());
+        let age = (provider.created_at, id);
         if let Some(connection) = &provider.connection {
             let user = (connection.connector, connection.user.clone());
             if self.connections.get(&user) != Some(&id) {
@@ -445,12 +446,13 @@ impl State {
             self.unindex_provider_name(id);
             self.provider_names.insert(name, id);
             self.named_provider_ids.insert(id);
-            if provider.is_connector() {
-                self.connector_ids.insert(id);
-            } else {
-                self.plain_providers_by_age
-                    .insert((provider.created_at, id));
-            }
+            self.plain_providers_by_age.insert(age);
+        }
+
+        // A new connector is stored as a plain provider first.
+        if provider.is_connector() && self.plain_providers_by_age.contains(&age) {
+            self.plain_providers_by_age.remove(&age);
+            self.connector_ids.insert(id);
         }
 
         self.providers.insert(id, provider);

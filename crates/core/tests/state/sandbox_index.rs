@@ -39,8 +39,11 @@ fn assert_index_agrees_with_scan(w: &World) {
     let all = || state.sandboxes.values();
     assert_eq!(State::from_records(state.records()).unwrap(), *state);
 
-    let next_expiry = all().filter_map(|s| state.expiry_due_at(s)).min();
-    assert_eq!(state.next_sandbox_expiry(), next_expiry);
+    // No leader expires sandboxes at a lower level.
+    if state.has(Feature::SuspendedSandboxes) {
+        let next_expiry = all().filter_map(|s| state.expiry_due_at(s)).min();
+        assert_eq!(state.next_sandbox_expiry(), next_expiry);
+    }
     for max in [2, usize::MAX] {
         let deletable = all().filter(|s| state.deletable_from(s).is_some_and(|at| at <= w.now));
         assert_eq!(
