@@ -385,10 +385,11 @@ mod tests {
             ("key\n\n", "key"),
             ("\u{feff}\r\n\tpass word\u{a0}\r\n", "pass word"),
             ("  a: 1\n  b: 2\n\n", "  a: 1\n  b: 2"),
-            ("k\0e\0y\0\r\0\n\0", "key"),
         ] {
             assert_eq!(read("a=-", given).unwrap().1, value, "{given:?}");
         }
+        let without_mark = read("a=-", "k\0e\0y\0").unwrap_err();
+        assert!(format!("{without_mark:#}").contains("save it as UTF-8"));
         assert_eq!(without_line_break("\u{feff}key \r\n"), "key ");
         assert_eq!(without_line_break("a\nb\n"), "a\nb\n");
     }

@@ -157,6 +157,16 @@ impl InferenceSetArgs {
             refuse_doubtful_credential: true,
         })
     }
+
+    /// The options that would remove what `request` has only from the old route.
+    fn kept_options(&self, request: &v1::SetRouteRequest) -> Vec<&'static str> {
+        let kept = [
+            (self.header.is_empty() && !request.headers.is_empty()).then_some("--no-headers"),
+            (self.timeout.is_none() && request.timeout_secs > 0).then_some("--no-timeout"),
+            (!self.limit_models && request.limit_models).then_some("--no-limit-models"),
+        ];
+        kept.into_iter().flatten().collect()
+    }
 }
 
 async fn set(args: InferenceSetArgs, client: &ClientContext) -> Result<()> {
@@ -176,6 +186,7 @@ async fn set(args: InferenceSetArgs, client: &ClientContext) -> Result<()> {
     let old = old.and_then(|found| found.route);
 
     let request = args.request(&client.workspace, old.clone().unwrap_or_default())?;
+    let kept = args.kept_options(&request);
     let fallback = match old {
         Some(old) if !args.no_check => route_check::fallback(old, client).await,
         Some(_) | None => None,
@@ -187,6 +198,12 @@ async fn set(args: InferenceSetArgs, client: &ClientContext) -> Result<()> {
         && let Some(text) = view::replacement(old, new)
     {
         note(&text);
+    }
+    if !kept.is_empty() {
+        note(&format!(
+            "earlier options were kept; to remove them, add {}",
+            kept.join(" ")
+        ));
     }
     note_destinations(&answer.destinations);
     for warning in &answer.warnings {

@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::Result;
 use clap::Args;
 use evermint_process::exit::advised;
+use evermint_process::stdio::note;
 use evermint_proto::v1;
 
 use crate::common::context::ClientContext;
@@ -70,6 +71,7 @@ pub(crate) async fn attach(args: AttachArgs, client: &ClientContext) -> Result<(
             ..
         } = current.unwrap_or_default();
 
+        let given = (terms.rules.len(), terms.deny_rules.len());
         let (terms, version) = match attachments.into_iter().find(|a| a.provider == provider) {
             Some(stored) => (
                 merged(stored, terms, args.replace_rules)?,
@@ -77,7 +79,11 @@ pub(crate) async fn attach(args: AttachArgs, client: &ClientContext) -> Result<(
             ),
             None => (terms, args.if_version),
         };
+        let keeps_rules = given != (terms.rules.len(), terms.deny_rules.len());
         let answer = set(client, &sandbox, terms, version).await?;
+        if keeps_rules {
+            note("earlier rules were kept; --replace-rules removes them");
+        }
         return client.out.report(&done(answer.changed), &answer);
     }
 

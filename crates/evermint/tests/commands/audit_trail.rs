@@ -145,17 +145,14 @@ async fn the_records_of_a_provider_include_its_routes_clients_and_profile() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_empty_search_names_its_workspace_and_its_period() {
+async fn an_empty_search_names_its_workspace_and_dropped_records() {
     let env = TestEnv::start().await;
     for (option, place) in [
         ("--user=u", "in workspace acme"),
         ("--who=nobody", "in any workspace"),
     ] {
         let said = env.run_ok(&["audit", "--workspace=acme", option]).out;
-        assert!(
-            said.contains(place) && said.contains("all records since 20"),
-            "{said}"
-        );
+        assert!(said.contains(place) && !said.contains("dropped"), "{said}");
     }
 
     env.run_ok(&["cluster", "settings", "set", "audit_retention=100"]);
@@ -167,7 +164,7 @@ async fn an_empty_search_names_its_workspace_and_its_period() {
     env.run_ok(&["apply", "-f", "many.yaml"]);
 
     let said = env.run_ok(&["audit", "--who=nobody"]).out;
-    assert!(said.contains("older ones were dropped"), "{said}");
+    assert!(said.contains("has dropped its oldest records"), "{said}");
     assert!(
         env.run_ok(&["audit", "export", "--after=1"])
             .err

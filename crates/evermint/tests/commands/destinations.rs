@@ -242,6 +242,9 @@ async fn a_credential_that_a_route_uses_cannot_be_removed() {
         &format!("{set} --header X-Subscription={{SUBSCRIPTION_KEY}}"),
     );
 
+    let again = env.run_ok(&Vec::from_iter(format!("{set} --no-check").split(' ')));
+    assert!(again.err.contains("add --no-headers\n"), "{again:?}");
+
     for key in ["SUBSCRIPTION_KEY", "OPENAI_API_KEY"] {
         refused(
             &env,

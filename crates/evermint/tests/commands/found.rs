@@ -115,7 +115,7 @@ async fn a_profile_says_what_is_taken_from_the_machine() {
     );
     let unknown = run_with_input(&mut create("nonsense"), "");
     assert_eq!(unknown.code, Some(2), "{unknown:#?}");
-    assert!(unknown.err.contains("anthropic"), "{unknown:?}");
+    assert!(unknown.err.contains("provider profile list"), "{unknown:?}");
 
     let found = run_with_input(create("Anthropic").env("ANTHROPIC_API_KEY", "sk-ant-1"), "");
     assert_eq!(found.code, Some(0), "{found:#?}");

@@ -196,6 +196,10 @@ async fn a_second_attach_keeps_the_first_ones_rules() {
     };
 
     assert!(!deletes_after("--deny '* /v1/batches'"));
+    let again = laptop
+        .env
+        .run_ok(&["sandbox", "attach", "s", "p", "--access=read-only"]);
+    assert!(again.err.contains("--replace-rules"), "{again:?}");
     assert!(!deletes_after("--replace-rules --allow-tool 'get_*'"));
     assert!(deletes_after("--access full"));
     laptop.env.stop().await;

@@ -18,7 +18,7 @@ pub(crate) enum TokenError {
     #[error("the token's sandbox has expired or was deleted")]
     Unknown,
     /// An admin can resume it.
-    #[error("the {0} is suspended, because {1}; an admin can review that with {list}", list = suggest!("access list"))]
+    #[error("the {0} is suspended, because {1}; an admin can review that with {list}, and end it with `access resume`", list = suggest!("access list"))]
     Suspended(&'static str, Suspension),
 }
 

@@ -770,6 +770,6 @@ fn cluster(section: toml::Table) -> Result<ClusterSettings> {
 
 fn unknown(what: &str) -> anyhow::Error {
     usage(format!(
-        "unknown setting: {what}; `evermint serve --help` lists all"
+        "unknown setting: {what}; `evermint serve --help` lists all, and the changelog those that were renamed"
     ))
 }

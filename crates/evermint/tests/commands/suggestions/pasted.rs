@@ -402,7 +402,7 @@ async fn a_password_in_the_url_of_a_gateway_is_not_shown() {
     let env = TestEnv::start().await;
     let url = env.url.replace("//", "//ann:hunter2@");
 
-    let mut command = env.command(&["provider", "create", "a b", "--type=generic"]);
+    let mut command = env.command(&["provider", "get", "missing"]);
     let refused = run_with_input(command.env("EVERMINT_GATEWAY", &url), "");
 
     assert!(
