@@ -7,8 +7,7 @@
 //! them through the traits in [`Ports`].
 //!
 //! A call passes through `transport`, which authenticates it with `auth`, to a handler in `api`.
-//! The handler calls a method of `operations`, which checks the caller's role and then reads the
-//! state or proposes a command.
+//! The handler checks the caller's role, and then reads the state or proposes a command.
 //!
 //! | module | contents |
 //! | --- | --- |
@@ -16,8 +15,8 @@
 //! | `transport` | the middleware around every call, and health checks |
 //! | `auth` | identifies callers; roles, and the policy of who may call which method |
 //! | `limits` | rate limits and quotas |
-//! | `api` | decodes requests, calls an operation and encodes the result, for each protocol |
-//! | `operations` | everything that callers can do; checks access and builds commands |
+//! | `api` | one function for each method of each protocol |
+//! | `operations` | what these share: writing to the log, planning changes, reading tokens |
 //! | `bundle` | builds and caches bundles, which hold everything that the agent of a sandbox needs |
 //! | `replica_state` | reads of the replicated state, as fresh as the caller needs |
 //! | `validate`, `error`, `reason` | problems of request fields, and errors with stable reasons |
@@ -31,7 +30,6 @@ mod error_reference;
 mod limits;
 mod login_advice;
 mod metrics;
-mod names;
 mod operations;
 mod ports;
 mod replica_state;
@@ -61,4 +59,4 @@ pub use ports::{
     ProgramSetting, RaftStatus, RefreshPolicy, StoredResponses, Web,
 };
 pub use replica_state::ReadLimits;
-pub use server::{ClientCertificates, Config, ServerError, TlsFiles, serve};
+pub use server::{ClientCertificates, Config, TlsFiles, serve};

@@ -45,7 +45,6 @@ use crate::auth::login_throttle::LoginThrottle;
 use crate::auth::roles::RoleRule;
 use crate::limits::bounds::Bounds;
 use crate::limits::rates::RateLimiter;
-use crate::names;
 use crate::operations::Operations;
 use crate::operations::login::address::LoginConfig;
 use crate::ports::Ports;
@@ -102,14 +101,6 @@ pub struct ClientCertificates {
     pub roles: Vec<RoleRule>,
 }
 
-/// Why the server cannot start or has stopped.
-#[derive(Debug, thiserror::Error)]
-pub enum ServerError {
-    /// The certificate or its key is invalid.
-    #[error(transparent)]
-    Tls(#[from] evermint_tls::Error),
-}
-
 /// Serves the API on `listener` until `shutdown`. Running calls then have a few seconds to finish;
 /// watches end at once.
 pub fn serve(
@@ -117,7 +108,7 @@ pub fn serve(
     ports: Ports,
     config: Config,
     shutdown: CancellationToken,
-) -> BoxFuture<'static, Result<(), ServerError>> {
+) -> BoxFuture<'static, Result<(), evermint_tls::Error>> {
     // Without the box, each crate that calls this would compile the whole gateway again.
     Box::pin(run(listener, ports, config, shutdown))
 }
@@ -127,13 +118,13 @@ async fn run(
     ports: Ports,
     config: Config,
     shutdown: CancellationToken,
-) -> Result<(), ServerError> {
+) -> Result<(), evermint_tls::Error> {
     let bounds = config.bounds;
     let tls = |files| watch_tls_files(files, config.certificates.as_ref());
     let tls = config.tls.as_ref().map(tls).transpose()?;
     if let Ok(address) = listener.local_addr() {
         tracing::info!(
-            { names::ADDRESS } = %address,
+            %address,
             tls = config.tls.is_some(),
             "serving gRPC and HTTP"
         );
@@ -310,7 +301,7 @@ fn routes(
 fn watch_tls_files(
     files: &TlsFiles,
     clients: Option<&ClientCertificates>,
-) -> Result<ServerConfigs, ServerError> {
+) -> Result<ServerConfigs, evermint_tls::Error> {
     let files = Files {
         certificate: files.certificate.clone(),
         key: files.key.clone(),

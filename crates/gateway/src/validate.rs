@@ -18,6 +18,8 @@ use crate::error::{self, Error};
 /// Maximum number of characters of a map key that an error repeats.
 const ECHO_MAX: usize = 64;
 
+pub(crate) const INVALID_PAGE_TOKEN: &str = "is not a valid page token for this list";
+
 /// Collects the problems of one request.
 ///
 /// A method that parses a field returns `None` after it has recorded a problem.
@@ -84,6 +86,20 @@ impl RequestValidator {
             return Some(None);
         }
         self.parse(field, text).map(Some)
+    }
+
+    /// Decodes where a page begins. An empty token means the first page.
+    pub(crate) fn page_token<'t, T>(
+        &mut self,
+        token: &'t str,
+        decode: fn(&'t str) -> Option<T>,
+    ) -> Option<T> {
+        if token.is_empty() {
+            return None;
+        }
+        decode(token)
+            .ok_or_else(|| self.problem("page_token", INVALID_PAGE_TOKEN))
+            .ok()
     }
 
     /// Parses the workspace; empty means the default one.

@@ -57,6 +57,7 @@ pub use identity::host::request::HostRequest;
 pub use identity::host::variables::HostVariables;
 // The replica simulation puts these in front of its own issuer.
 pub use limits::issuer_limiter::{IssuerLimiter, IssuerLimiters, IssuerPermit};
+pub use limits::request::Outcome as IssuerOutcome;
 pub use login::browser::BrowserLogin;
 pub use login::device::{DeviceLogin, LoginGrant};
 pub use login::discovery::Discovered;

@@ -21,10 +21,6 @@ pub mod openshell_paths;
 
 pub use mcp::{McpPattern, McpRules};
 
-/// The fields that can limit requests: a preset such as `read-only`, a list of allowed requests,
-/// and one of denied requests.
-const RULE_FIELDS: [&str; 3] = ["access", "rules", "deny_rules"];
-
 /// Fields of endpoints that sound like a protection, and what Evermint does instead.
 const NOT_ENFORCED: [(&str, &str); 5] = [
     ("allowed_ips", "any address of the host is used"),
@@ -173,28 +169,10 @@ fn read(endpoint: &Endpoint, warn: &mut Warn<'_>) -> EndpointRules {
             level => Some(level),
         };
     }
-    // An empty list beside a preset is OpenShell's default; alone, it allows nothing.
-    let is_empty = endpoint
-        .policy
-        .get("rules")
-        .is_some_and(|json| json == "[]");
-    let allowed = field("rules").map(entries);
-    for (i, rule) in allowed.iter().flatten().enumerate() {
-        match pattern(&rule["allow"]) {
-            (pattern, None) if rule.as_object().is_some_and(|r| r.len() == 1) => {
-                found.rules.allow.push(pattern);
-            }
-            (_, problem) => {
-                let problem = problem.unwrap_or("has other fields than `allow`");
-                warn(
-                    &format!("rules[{i}]"),
-                    &format!("{problem}, and allows nothing"),
-                );
-            }
-        }
-    }
-    let denied = field("deny_rules").map(entries);
-    for (i, rule) in denied.iter().flatten().enumerate() {
+
+    let policy = &endpoint.policy;
+    found.rules.allow = Vec::from_iter(allow_rules(policy, pattern, warn).into_iter().flatten());
+    for (i, rule) in entries(policy, "deny_rules").iter().enumerate() {
         let (pattern, problem) = pattern(rule);
         if let Some(problem) = problem {
             warn(
@@ -205,7 +183,8 @@ fn read(endpoint: &Endpoint, warn: &mut Warn<'_>) -> EndpointRules {
         found.rules.deny.push(pattern);
     }
     let rules = &mut found.rules;
-    if (allowed.is_some() || is_empty) && rules.access.is_none() && rules.allow.is_empty() {
+    // An empty list beside a preset is OpenShell's default; alone, it allows nothing.
+    if has_allow_list(policy) && rules.access.is_none() && rules.allow.is_empty() {
         warn("rules", "has no usable rule, so all requests are refused");
 
         // Empty rules would allow everything, so add a pattern that denies every request.
@@ -214,14 +193,13 @@ fn read(endpoint: &Endpoint, warn: &mut Warn<'_>) -> EndpointRules {
         warn("access", "has no effect beside `rules`, which allow less");
         rules.access = None;
     }
+    let has_rules = has_allow_list(policy) || field("access").or(field("deny_rules")).is_some();
     match field("enforcement") {
         Some(mode) if mode == "audit" && found.rules.restrict() => {
             found.audit = true;
             warn("enforcement", ONLY_AUDITED);
         }
-        Some(mode)
-            if mode == "enforce" && RULE_FIELDS.iter().all(|n| field(n).is_none()) && !is_empty =>
-        {
+        Some(mode) if mode == "enforce" && !has_rules => {
             warn(
                 "enforcement",
                 "has nothing to enforce: add `access` or `rules`",
@@ -255,12 +233,43 @@ fn is_set(value: &Value) -> bool {
     }
 }
 
-/// The items of a list. A single value counts as a list with one item.
-fn entries(list: Value) -> Vec<Value> {
-    match list {
-        Value::Array(entries) => entries,
-        other => vec![other],
+/// The items of a field. A single value counts as a list with one item.
+fn entries(policy: &BTreeMap<String, String>, name: &str) -> Vec<Value> {
+    match value(policy, name) {
+        Some(Value::Array(entries)) => entries,
+        other => Vec::from_iter(other),
     }
+}
+
+/// Whether the policy has `rules`, even an empty list.
+fn has_allow_list(policy: &BTreeMap<String, String>) -> bool {
+    value(policy, "rules").is_some() || policy.get("rules").is_some_and(|json| json == "[]")
+}
+
+/// Reads each of the `rules` with `pattern`. One with a problem is `None`, and gives a warning.
+fn allow_rules<P>(
+    policy: &BTreeMap<String, String>,
+    pattern: fn(&Value) -> (P, Option<&'static str>),
+    warn: &mut Warn<'_>,
+) -> Vec<Option<P>> {
+    let read = |(i, rule): (usize, &Value)| {
+        let problem = match pattern(&rule["allow"]) {
+            (pattern, None) if rule.as_object().is_some_and(|r| r.len() == 1) => {
+                return Some(pattern);
+            }
+            (_, problem) => problem.unwrap_or("has other fields than `allow`"),
+        };
+        warn(
+            &format!("rules[{i}]"),
+            &format!("{problem}, and allows nothing"),
+        );
+        None
+    };
+    entries(policy, "rules")
+        .iter()
+        .enumerate()
+        .map(read)
+        .collect()
 }
 
 /// Reads a rule. With a problem, the pattern matches at least all that the rule can mean.

@@ -72,11 +72,7 @@ impl<'a> Field<'a> {
     }
 
     pub(crate) fn text(&self) -> Option<&'a str> {
-        let text = match &self.node.value {
-            YamlValue::Scalar { text, .. } if !self.node.is_null() => Some(text.as_str()),
-            _ => None,
-        };
-        self.require(text, "must be a text")
+        self.require(self.node.text(), "must be a text")
     }
 
     fn parse<T: FromStr<Err: Display>>(&self) -> Option<T> {

@@ -25,16 +25,6 @@ pub enum Severity {
     Warning,
 }
 
-impl Severity {
-    /// The name in diagnostics.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Error => "error",
-            Self::Warning => "warning",
-        }
-    }
-}
-
 impl Finding {
     /// Creates a finding without a line.
     pub fn new(severity: Severity, field: impl Into<String>, message: impl fmt::Display) -> Self {
@@ -57,6 +47,9 @@ impl fmt::Display for Finding {
             write!(f, "line {line}: ")?;
         }
         let error = self.error.to_string();
-        write!(f, "{}: {}", self.severity.as_str(), error.trim_start())
+        match self.severity {
+            Severity::Error => write!(f, "error: {}", error.trim_start()),
+            Severity::Warning => write!(f, "warning: {}", error.trim_start()),
+        }
     }
 }

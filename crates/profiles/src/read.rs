@@ -72,8 +72,7 @@ fn document(node: &YamlNode, check: impl Fn(&Profile) -> Vec<Finding>) -> Docume
 
     // Take the id from the tree, so that a report can name a document whose id is invalid.
     let mut id = String::new();
-    if let YamlValue::Map(entries) = &node.value
-        && let Some((_, entry)) = entries.iter().find(|(key, _)| key.text == "id")
+    if let Some(entry) = node.get("id")
         && let YamlValue::Scalar { text, .. } = &entry.value
     {
         id.extend(text.chars().take(64));

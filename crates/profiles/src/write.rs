@@ -32,11 +32,10 @@ pub fn write_all<'a>(profiles: impl IntoIterator<Item = &'a Profile>) -> String 
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum YamlTree {
     Text(String),
-    Flag(bool),
-    Number(u64),
+
     List(Vec<YamlTree>),
     Map(Vec<(String, YamlTree)>),
-    /// A field of OpenShell's profile format that is stored as it was written.
+    /// A flag, a number, or a field of OpenShell's profile format that is stored as it was written.
     Json(serde_json::Value),
 }
 
@@ -44,8 +43,7 @@ impl Serialize for YamlTree {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match self {
             Self::Text(text) => serializer.serialize_str(text),
-            Self::Flag(flag) => serializer.serialize_bool(*flag),
-            Self::Number(number) => serializer.serialize_u64(*number),
+
             Self::Json(value) => value.serialize(serializer),
             Self::List(items) => serializer.collect_seq(items),
             Self::Map(entries) => serializer.collect_map(entries.iter().map(|(k, v)| (k, v))),
@@ -74,21 +72,21 @@ impl YamlMapping {
     }
 
     /// Unlike `text`, this also writes an empty text.
-    fn maybe(&mut self, name: &str, text: Option<&str>) {
+    fn maybe(&mut self, name: &str, text: Option<impl ToString>) {
         if let Some(text) = text {
-            self.put(name, YamlTree::Text(text.to_owned()));
+            self.put(name, YamlTree::Text(text.to_string()));
         }
     }
 
     fn flag(&mut self, name: &str, flag: bool) {
         if flag {
-            self.put(name, YamlTree::Flag(true));
+            self.put(name, YamlTree::Json(true.into()));
         }
     }
 
-    fn number(&mut self, name: &str, number: Option<impl Into<u64>>) {
+    fn number(&mut self, name: &str, number: Option<impl Into<serde_json::Value>>) {
         if let Some(number) = number {
-            self.put(name, YamlTree::Number(number.into()));
+            self.put(name, YamlTree::Json(number.into()));
         }
     }
 
@@ -100,6 +98,20 @@ impl YamlMapping {
 
     fn texts(&mut self, name: &str, texts: &[impl ToString]) {
         self.list(name, texts, |text| YamlTree::Text(text.to_string()));
+    }
+
+    /// Adds the mapping that `write` fills, unless it stays empty.
+    fn nested<T>(&mut self, name: &str, item: &T, write: fn(&mut Self, &T)) {
+        let tree = mapping(item, write);
+        if tree != YamlTree::Map(Vec::new()) {
+            self.put(name, tree);
+        }
+    }
+
+    fn when(&mut self, conditions: &BTreeMap<String, Vec<String>>) {
+        self.map("when", conditions, |values| {
+            YamlTree::List(values.into_iter().map(YamlTree::Text).collect())
+        });
     }
 
     fn mappings<T>(&mut self, name: &str, items: &[T], write: fn(&mut Self, &T)) {
@@ -167,9 +179,7 @@ pub(crate) fn tree(profile: &Profile) -> YamlTree {
     e.mappings("endpoints", &profile.endpoints, endpoint);
     e.mappings("servers", &profile.servers, |e, rule| {
         e.flag("keys_only", rule.keys_only);
-        e.map("when", &rule.when, |values| {
-            YamlTree::List(values.into_iter().map(YamlTree::Text).collect())
-        });
+        e.when(&rule.when);
         e.texts("replaces", &rule.replaces);
         e.texts("hosts", &rule.hosts);
         e.text("route_domain", &rule.route_domain);
@@ -182,16 +192,14 @@ pub(crate) fn tree(profile: &Profile) -> YamlTree {
         e.flag("token_is_valid", rule.token_is_valid);
     });
     e.texts("token_fields", &profile.token_fields);
-    let mut discovery = YamlMapping::default();
-    discovery.texts("credentials", &profile.discovery.credentials);
-    discovery.mappings("files", &profile.discovery.files, |e, file| {
-        e.text("env_var", &file.env_var);
-        e.text("path", &file.path);
-        e.text("kind", &file.kind);
+    e.nested("discovery", &profile.discovery, |e, discovery| {
+        e.texts("credentials", &discovery.credentials);
+        e.mappings("files", &discovery.files, |e, file| {
+            e.text("env_var", &file.env_var);
+            e.text("path", &file.path);
+            e.text("kind", &file.kind);
+        });
     });
-    if !discovery.0.is_empty() {
-        e.put("discovery", YamlTree::Map(discovery.0));
-    }
 
     // The reader turns this flag into one entry with all defaults.
     if profile.inference == [Api::default()] {
@@ -248,18 +256,15 @@ fn refresh(e: &mut YamlMapping, spec: &RefreshSpec) {
         &spec.device_authorization_endpoint,
     );
     e.texts("authorization_scopes", &spec.authorization_scopes);
-    if !spec.login.is_default() {
-        e.put("login", mapping(&spec.login, login));
-    }
+    e.nested("login", &spec.login, login);
     e.number("login_idle_days", spec.login_idle_days);
     e.number("login_lifetime_days", spec.login_lifetime_days);
     if !spec.narrow.keys.is_empty() {
-        let narrow = mapping(&spec.narrow, |e, narrow| {
+        e.nested("narrow", &spec.narrow, |e, narrow| {
             e.texts("keys", &narrow.keys);
             e.texts("by", &narrow.by);
-            e.maybe("grant", narrow.grant.map(|v| v.to_string()).as_deref());
+            e.maybe("grant", narrow.grant);
         });
-        e.put("narrow", narrow);
     }
 }
 
@@ -268,7 +273,7 @@ fn login(e: &mut YamlMapping, rules: &LoginRules) {
     e.texts("redirect_uris", &kinds);
     e.maybe("redirect_port", rules.has_exact_port.then_some("exact"));
     if rules.refuses_pkce {
-        e.put("pkce", YamlTree::Flag(false));
+        e.put("pkce", YamlTree::Json(false.into()));
     }
     e.text("scope_separator", &rules.scope_separator);
     e.map("parameters", &rules.parameters, YamlTree::Text);
@@ -305,21 +310,17 @@ fn behavior(e: &mut YamlMapping, behavior: &IssuerBehavior) {
         replay(e, "former_replay", policy);
     }
     e.flag("ends_old_token", behavior.ends_old_token);
-    if behavior.revocation != Default::default() {
-        let rules = mapping(&behavior.revocation, |e, rules| {
-            e.maybe("format", rules.format.map(|v| v.to_string()).as_deref());
-            e.maybe("token", rules.token.map(|v| v.to_string()).as_deref());
-            e.maybe("reach", rules.reach.map(|v| v.to_string()).as_deref());
-        });
-        e.put("revocation", rules);
-    }
+    e.nested("revocation", &behavior.revocation, |e, rules| {
+        e.maybe("format", rules.format);
+        e.maybe("token", rules.token);
+        e.maybe("reach", rules.reach);
+    });
+
     e.map("material_env_vars", &behavior.material_env_vars, |key| {
         YamlTree::Text(key.to_string())
     });
     e.mappings("variants", &behavior.variants, |e, variant| {
-        e.map("when", &variant.when, |values| {
-            YamlTree::List(values.into_iter().map(YamlTree::Text).collect())
-        });
+        e.when(&variant.when);
         e.text("token_url", &variant.token_url);
         e.text("revoke_url", &variant.revoke_url);
         e.text("authorization_endpoint", &variant.authorization_endpoint);
@@ -352,7 +353,7 @@ fn config_key(e: &mut YamlMapping, key: &ConfigKey) {
 
 fn endpoint(e: &mut YamlMapping, endpoint: &Endpoint) {
     e.text("host", &endpoint.host);
-    let number = |n: &u16| YamlTree::Number(u64::from(*n));
+    let number = |n: &u16| YamlTree::Json((*n).into());
     match endpoint.ports.as_slice() {
         [port] => e.put("port", number(port)),
         ports => e.list("ports", ports, number),
@@ -374,9 +375,7 @@ fn endpoint(e: &mut YamlMapping, endpoint: &Endpoint) {
 
 fn api(e: &mut YamlMapping, api: &Api) {
     e.texts("models", &api.models);
-    e.map("when", &api.when, |values| {
-        YamlTree::List(values.into_iter().map(YamlTree::Text).collect())
-    });
+    e.when(&api.when);
     e.text("base_url", &api.base_url);
     e.texts("base_url_from", &api.base_url_from);
     e.texts("protocols", &api.protocols);

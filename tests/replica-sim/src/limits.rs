@@ -13,7 +13,7 @@ use evermint_core::mint::{
 use evermint_core::port::Minter;
 use evermint_core::priority::Priority;
 use evermint_core::time::UnixMs;
-use evermint_minter::{IssuerLimiter, IssuerLimiters, IssuerPermit};
+use evermint_minter::{IssuerLimiter, IssuerLimiters, IssuerOutcome, IssuerPermit};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use tokio::time::{Instant, sleep};
@@ -83,13 +83,13 @@ impl LimitedClient {
 
     /// Tells the limiter about a response, as the HTTP minter does.
     fn report(&self, permit: IssuerPermit, result: &Result<Minted, Failure>) {
-        match result.as_ref().map_err(|failure| failure.class) {
-            Ok(_) => permit.succeeded(),
-            Err(FailureClass::Unsent) => permit.failed_to_connect(),
-            Err(FailureClass::Transient | FailureClass::Unclear) => permit.failed(),
-            Err(_) if self.mutant == Some(Mutant::RefusalsAreSuccesses) => permit.succeeded(),
-            Err(_) => permit.refused(),
-        }
+        permit.report(match result.as_ref().map_err(|failure| failure.class) {
+            Ok(_) => IssuerOutcome::Succeeded,
+            Err(FailureClass::Unsent) => IssuerOutcome::Unreachable,
+            Err(FailureClass::Transient | FailureClass::Unclear) => IssuerOutcome::Failed,
+            Err(_) if self.mutant == Some(Mutant::RefusalsAreSuccesses) => IssuerOutcome::Succeeded,
+            Err(_) => IssuerOutcome::Refused,
+        });
     }
 }
 

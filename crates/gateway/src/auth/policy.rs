@@ -5,8 +5,6 @@
 //! workspace; the operation then checks the role on the object that the request is about
 //! ([`Call::require`](crate::auth::caller::Call::require)).
 
-use std::fmt;
-
 use evermint_core::id::Workspace;
 use evermint_proto::reason::Reason;
 
@@ -18,22 +16,28 @@ use crate::error::{self, Error};
 /// The stream of a shared agent. It checks the limits of its messages and the agent's login itself.
 pub(crate) const FOLLOW_PATH: &str = "/evermint.v1.Subscriptions/Follow";
 
-/// The callers that a method allows.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The callers that a method allows. It is displayed as in the manual and the OpenAPI document.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::Display)]
+#[strum(serialize_all = "lowercase")]
 pub enum AllowedCallers {
     /// Any client, without authentication.
     Anyone,
     /// A sandbox, about itself.
     Sandbox,
     /// A shared agent, with its own credentials.
+    #[strum(to_string = "shared agent")]
     Agent,
     /// An operator with this role.
+    #[strum(to_string = "{0}")]
     Operator(Role),
     /// A sandbox, about itself; or an operator with this role.
+    #[strum(to_string = "sandbox, {0}")]
     SandboxOr(Role),
     /// The client or a backend of a connector, about that connector; or an operator with this role.
+    #[strum(to_string = "connector's client, backend, {0}")]
     ClientOr(Role),
     /// A backend, about its own sandboxes; or an operator with this role.
+    #[strum(to_string = "backend, {0}")]
     BackendOr(Role),
 }
 
@@ -46,21 +50,6 @@ impl AllowedCallers {
             | Self::ClientOr(role)
             | Self::BackendOr(role) => Some(role),
             Self::Anyone | Self::Sandbox | Self::Agent => None,
-        }
-    }
-}
-
-impl fmt::Display for AllowedCallers {
-    /// The form of the manual and the OpenAPI document.
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Anyone => f.write_str("anyone"),
-            Self::Sandbox => f.write_str("sandbox"),
-            Self::Agent => f.write_str("shared agent"),
-            Self::Operator(role) => write!(f, "{role}"),
-            Self::SandboxOr(role) => write!(f, "sandbox, {role}"),
-            Self::ClientOr(role) => write!(f, "connector's client, backend, {role}"),
-            Self::BackendOr(role) => write!(f, "backend, {role}"),
         }
     }
 }

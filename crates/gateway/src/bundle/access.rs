@@ -65,34 +65,27 @@ pub(super) fn add(bundle: &mut v1::Bundle, inputs: &Inputs, catalog: &Catalog) {
         }
         let is_restricted = policy.attachment.is_some() || !policy.models.is_empty();
         let policy = guard_newer_checks(policy);
-        let routes = bundle.routes.iter_mut().filter(|r| r.provider == name);
-        let routes = routes.map(|r| {
-            (
-                &mut r.access,
-                &mut r.token,
-                &mut r.restricted_token,
-                &mut r.unavailable,
-            )
-        });
-        let credentials = bundle.credentials.iter_mut().filter(|c| c.provider == name);
-        let credentials = credentials.map(|c| {
-            (
-                &mut c.access,
-                &mut c.token,
-                &mut c.restricted_token,
-                &mut c.unavailable,
-            )
-        });
-        for (access, token, restricted, unavailable) in routes.chain(credentials) {
-            *access = Some(policy.clone());
-            if is_restricted && token.is_some() {
-                *restricted = token.take();
-                *unavailable = Some(v1::Unavailable {
-                    verdict: v1::Verdict::Unspecified.into(),
-                    cause: RESTRICTED.to_owned(),
-                });
+        for route in bundle.routes.iter_mut().filter(|r| r.provider == name) {
+            route.access = Some(policy.clone());
+            if is_restricted && route.token.is_some() {
+                route.restricted_token = route.token.take();
+                route.unavailable = Some(unavailable(RESTRICTED));
             }
         }
+        for credential in bundle.credentials.iter_mut().filter(|c| c.provider == name) {
+            credential.access = Some(policy.clone());
+            if is_restricted && credential.token.is_some() {
+                credential.restricted_token = credential.token.take();
+                credential.unavailable = Some(unavailable(RESTRICTED));
+            }
+        }
+    }
+}
+
+fn unavailable(cause: &str) -> v1::Unavailable {
+    v1::Unavailable {
+        verdict: v1::Verdict::Unspecified.into(),
+        cause: cause.to_owned(),
     }
 }
 
@@ -183,10 +176,8 @@ fn guard_newer_checks(policy: v1::AccessPolicy) -> v1::AccessPolicy {
 pub(super) fn withhold_from_older_agents(bundle: &mut v1::Bundle, inputs: &Inputs) {
     let limits_hosts = !inputs.sandbox.allowed_hosts.is_empty();
     let withheld = |cause: &str| {
-        Some(v1::Unavailable {
-            verdict: v1::Verdict::Unspecified.into(),
-            cause: format!("only Evermint agent 0.1.4 or later gets this token, because {cause}"),
-        })
+        let only = "only Evermint agent 0.1.4 or later gets this token";
+        Some(unavailable(&format!("{only}, because {cause}")))
     };
 
     for route in &mut bundle.routes {
@@ -294,12 +285,11 @@ fn mcp_rules(rules: &McpRules) -> v1::McpRules {
         tools: pattern.tools.clone(),
     };
     v1::McpRules {
-        methods: if rules.allows_core_methods {
+        methods: String::from(if rules.allows_core_methods {
             "core"
         } else {
             ""
-        }
-        .to_owned(),
+        }),
         rules: rules.allow.iter().map(pattern).collect(),
         deny_rules: rules.deny.iter().map(pattern).collect(),
         versions: rules.versions.clone(),

@@ -29,7 +29,6 @@ use zeroize::{Zeroize as _, Zeroizing};
 
 use super::not_served::{NotServed, why_not_served, with_reasons};
 use super::{access, encode, service};
-use crate::names;
 
 /// A bundle in encoded form.
 #[derive(Clone)]
@@ -61,7 +60,7 @@ impl Failures {
 
     pub(crate) fn log(&self) {
         for (credential, error) in &self.0 {
-            tracing::error!({ names::CREDENTIAL } = %credential, error, "cannot decrypt a value");
+            tracing::error!(%credential, error, "cannot decrypt a value");
         }
     }
 }
@@ -155,8 +154,7 @@ impl Tools {
         now: UnixMs,
     ) -> Part {
         let catalog = &*self.catalog;
-        let mut failures = Failures::default();
-        let opened = open_all(inputs, catalog, &self.keyring, now, &mut failures);
+        let (opened, failures) = self.open_all(inputs, now);
 
         let environment = environment(inputs, lost, catalog);
         let encoder = Encoder {
@@ -208,6 +206,24 @@ impl Tools {
             failures,
         }
     }
+
+    /// Decrypts each credential that may be served, once.
+    fn open_all(&self, inputs: &Inputs, now: UnixMs) -> (BTreeMap<CredentialId, Opened>, Failures) {
+        let mut opened: BTreeMap<CredentialId, Opened> = BTreeMap::new();
+        let mut failures = Failures::default();
+        for (credential, why_not) in with_reasons(inputs, &self.catalog, now) {
+            opened.entry(credential.id.clone()).or_insert_with(|| {
+                if let Some(why) = why_not {
+                    return Err(why);
+                }
+                open(credential, &self.keyring).map_err(|error| {
+                    failures.0.push((credential.id.clone(), error.to_string()));
+                    UNDECRYPTABLE
+                })
+            });
+        }
+        (opened, failures)
+    }
 }
 
 /// Marks each login, and gives it the scopes of its grant if its mints request none. These fields
@@ -235,29 +251,6 @@ fn describe_logins(bundle: &mut v1::Bundle, environment: &Environment) {
             .map(|scope| scope.trim_end_matches(".default").to_owned())
             .collect();
     }
-}
-
-/// Decrypts each credential that may be served, once. Adds decryption errors to `failures`.
-fn open_all(
-    inputs: &Inputs,
-    catalog: &Catalog,
-    keyring: &Keyring,
-    now: UnixMs,
-    failures: &mut Failures,
-) -> BTreeMap<CredentialId, Opened> {
-    let mut opened: BTreeMap<CredentialId, Opened> = BTreeMap::new();
-    for (credential, why_not) in with_reasons(inputs, catalog, now) {
-        opened.entry(credential.id.clone()).or_insert_with(|| {
-            if let Some(why) = why_not {
-                return Err(why);
-            }
-            open(credential, keyring).map_err(|error| {
-                failures.0.push((credential.id.clone(), error.to_string()));
-                UNDECRYPTABLE
-            })
-        });
-    }
-    opened
 }
 
 /// Replaces each output with the position of the command that set the credential's value.
@@ -387,7 +380,10 @@ impl Encoder<'_> {
 
         let upstream = self.environment.upstreams[&input.route.name]
             .clone()
-            .unwrap_or_else(|_| empty_upstream(input));
+            .unwrap_or_else(|_| Upstream {
+                model: input.route.model.clone(),
+                ..Upstream::default()
+            });
 
         v1::ResolvedRoute {
             unavailable: token.as_ref().err().map(unavailable),
@@ -416,9 +412,7 @@ impl Encoder<'_> {
                 .variable(&part.credential.id.key)
                 .to_string(),
             is_login: false,
-            scopes: refresh
-                .map(|refresh| refresh.config.requested_scopes())
-                .unwrap_or_default(),
+            scopes: refresh.map_or_default(|refresh| refresh.config.requested_scopes()),
             unavailable: token.as_ref().err().map(unavailable),
             token: token.ok(),
             variables: part.variables.iter().map(encode::variable).collect(),
@@ -536,14 +530,6 @@ pub(crate) fn resolved(
         plain_http,
         passthrough_headers: upstream.passthrough_headers,
         ..v1::ResolvedRoute::default()
-    }
-}
-
-/// An upstream without a base URL.
-fn empty_upstream(input: &RouteInput) -> Upstream {
-    Upstream {
-        model: input.route.model.clone(),
-        ..Upstream::default()
     }
 }
 

@@ -6,7 +6,7 @@
 //! watchers, after changes and at expiry, and removes outdated bundles that nobody watches.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard};
 use std::time::Duration;
 
 use evermint_core::bundle::{self, Affected, Inputs};
@@ -17,6 +17,7 @@ use evermint_core::profile::catalog::Catalog;
 use evermint_core::record::Key;
 use evermint_core::state::State;
 use evermint_core::time::UnixMs;
+use evermint_runtime::lock;
 use evermint_seal::Keyring;
 use futures::StreamExt as _;
 use tokio::sync::{Notify, watch};
@@ -69,16 +70,11 @@ impl BuiltBundle {
     /// Whether a value has expired, or may be valid again because this replica's clock was set
     /// back.
     fn is_outdated(&self, now: UnixMs) -> bool {
-        let end = self
-            .encoded
-            .as_ref()
-            .and_then(|encoded| encoded.next_expiry);
-        end.is_some_and(|end| end <= now) || now + CLOCK_TOLERANCE < self.built_at
+        self.next_expiry().is_some_and(|end| end <= now) || now + CLOCK_TOLERANCE < self.built_at
     }
 
-    fn attributes(&self) -> Attributes {
-        let next_expiry = self.encoded.as_ref().and_then(|e| e.next_expiry);
-        Attributes::new(&self.inputs, next_expiry)
+    fn next_expiry(&self) -> Option<UnixMs> {
+        self.encoded.as_ref()?.next_expiry
     }
 }
 
@@ -164,7 +160,7 @@ impl BundleCache {
 
         loop {
             // Computed again after every change, which can move the cluster clock forward.
-            let next_expiry = self.index().next_expiry();
+            let next_expiry = lock(&self.index).next_expiry();
             let wait =
                 next_expiry.map(|end| end.since(self.view.now()).max(Duration::from_millis(1)));
             tokio::select! {
@@ -201,7 +197,7 @@ impl BundleCache {
         let objects = if everything { None } else { affected.objects() };
         let due = match objects {
             Some((providers, sandboxes)) => {
-                let index = self.index();
+                let index = lock(&self.index);
                 let providers = providers.iter().flat_map(|id| index.with_provider(*id));
                 let due: BTreeSet<_> = providers.chain(sandboxes.iter().copied()).collect();
                 drop(index);
@@ -209,7 +205,7 @@ impl BundleCache {
             }
             None => {
                 let mut all: Vec<_> = self.entries().values().cloned().collect();
-                all.retain(|entry| everything || affected.concerns(&entry.lock().inputs));
+                all.retain(|entry| everything || affected.concerns(&lock(&entry.built).inputs));
                 all
             }
         };
@@ -217,7 +213,7 @@ impl BundleCache {
     }
 
     async fn expire(&self) {
-        let expired = self.index().expired(self.view.now());
+        let expired = lock(&self.index).expired(self.view.now());
         self.update_watched(self.entries_of(expired)).await;
     }
 
@@ -252,7 +248,7 @@ impl BundleCache {
     fn refresh(&self, entry: &Arc<CacheEntry>) -> Option<Arc<EncodedBundle>> {
         let state = self.view.state();
         let now = self.view.now();
-        let mut built = entry.lock();
+        let mut built = lock(&entry.built);
         let encoded = Arc::clone(built.encoded.as_ref()?);
         if built.checked >= state.meta.position
             && encoded.failures.is_empty()
@@ -320,7 +316,7 @@ impl BundleCache {
         let mut entries = self.entries.write().unwrap_or_else(PoisonError::into_inner);
         let cached = Arc::clone(entries.entry(id).or_insert(entry));
         drop(entries);
-        self.update_index(&cached, &cached.lock());
+        self.update_index(&cached, &lock(&cached.built));
         self.added.notify_one();
         let encoded = self.refresh(&cached)?;
         Some((encoded, cached))
@@ -340,16 +336,15 @@ impl BundleCache {
         known.cloned().collect()
     }
 
-    fn index(&self) -> MutexGuard<'_, BundleIndex<SandboxId>> {
-        self.index.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Updates the index, unless the entry was removed from the cache.
     fn update_index(&self, entry: &Arc<CacheEntry>, built: &BuiltBundle) {
         let entries = self.entries();
         let cached = entries.get(&entry.id);
         if cached.is_some_and(|cached| Arc::ptr_eq(cached, entry)) {
-            self.index().set(entry.id, built.attributes());
+            lock(&self.index).set(
+                entry.id,
+                Attributes::new(&built.inputs, built.next_expiry()),
+            );
         }
     }
 
@@ -357,7 +352,7 @@ impl BundleCache {
         let cached = entries.get(&entry.id);
         if cached.is_some_and(|cached| Arc::ptr_eq(cached, entry)) {
             entries.remove(&entry.id);
-            self.index().remove(entry.id);
+            lock(&self.index).remove(entry.id);
         }
     }
 
@@ -366,11 +361,5 @@ impl BundleCache {
         if let Err(error) = self.tools.keyring.follow(state) {
             tracing::error!(%error, "cannot load a data key");
         }
-    }
-}
-
-impl CacheEntry {
-    fn lock(&self) -> MutexGuard<'_, BuiltBundle> {
-        self.built.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -4,10 +4,11 @@
 //! One request to the leader serves every read that began before it was sent. So a replica has at
 //! most one open request, however many clients read.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use evermint_core::id::Position;
 use evermint_core::port::{ProposeError, StateView};
+use evermint_runtime::lock;
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared};
 
@@ -42,17 +43,13 @@ impl ReadIndexBarrier {
             let request = async move {
                 let _guard = barrier.in_flight.lock().await;
                 // Reads that begin from now on need the next request.
-                barrier.next().take();
+                lock(&barrier.next).take();
                 barrier.view.read_index().await
             };
             request.boxed().shared()
         };
-        let request = self.next().get_or_insert_with(new).clone();
+        let request = lock(&self.next).get_or_insert_with(new).clone();
         request.await
-    }
-
-    fn next(&self) -> std::sync::MutexGuard<'_, Option<PendingReadIndex>> {
-        self.next.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

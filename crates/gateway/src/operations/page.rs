@@ -1,9 +1,5 @@
 //! Pages of lists that are ordered by age.
 
-use std::sync::Arc;
-
-use evermint_core::state::State;
-
 /// Number of entries in a page if the request gives no size.
 const DEFAULT_PAGE_SIZE: usize = 100;
 /// Maximum number of entries in a page.
@@ -23,15 +19,6 @@ pub(crate) struct PageRequest<P = Age> {
     pub(crate) after: Option<P>,
     /// Maximum number of entries.
     pub(crate) size: usize,
-}
-
-/// One page of a list.
-pub(crate) struct List<T, P = Age> {
-    pub(crate) items: Vec<Arc<T>>,
-    /// Where the next page begins; `None` if this is the last one.
-    pub(crate) next: Option<P>,
-    /// The state that the items are from.
-    pub(crate) state: Arc<State>,
 }
 
 impl<P> PageRequest<P> {

@@ -183,13 +183,8 @@ impl NewRoute {
 
     /// Whether the request names a credential, as the token or in a header.
     pub(super) fn names(&self, key: &CredentialKey) -> bool {
-        let in_headers = self
-            .upstream
-            .headers
-            .values()
-            .map(|header| &header.credential);
-        let mut named = in_headers.chain([&self.credential]).flatten();
-        named.any(|named| named == key)
+        self.credential.as_ref() == Some(key)
+            || header_keys(&self.upstream).any(|named| named == key)
     }
 
     /// How this kind of request names a credential.
@@ -227,6 +222,26 @@ impl NewRoute {
         );
         error::invalid_field("credential_key", &problem)
     }
+}
+
+/// The credentials that a route sends in its own headers.
+pub(super) fn header_keys(upstream: &RouteUpstream) -> impl Iterator<Item = &CredentialKey> {
+    upstream
+        .headers
+        .values()
+        .flat_map(|header| &header.credential)
+}
+
+/// The first credential that a route uses and its provider lacks.
+pub(crate) fn missing_key<'a>(
+    route: &'a Route,
+    provider: &'a Provider,
+) -> Option<&'a CredentialKey> {
+    let mut keys = route
+        .token(provider)
+        .into_iter()
+        .chain(header_keys(&route.upstream));
+    keys.find(|key| !provider.credentials.contains(key))
 }
 
 fn is_same(old: &Route, new: &Route) -> bool {

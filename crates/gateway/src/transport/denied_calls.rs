@@ -5,7 +5,7 @@
 //! failing cannot hide other callers.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use evermint_core::audit::{Origin, REFUSED_MAX, RefusedCalls};
@@ -13,6 +13,7 @@ use evermint_core::time::UnixMs;
 use evermint_metrics::IntCounterVec;
 use evermint_proto::reason::Reason;
 use evermint_protocol::denied_calls::DeniedCallGroups;
+use evermint_runtime::lock;
 use tokio::time::Instant;
 use tonic::Code;
 
@@ -79,7 +80,7 @@ impl DeniedCalls {
             count: 1,
             since: now,
         };
-        self.lock().add(by, call);
+        lock(&self.waiting).add(by, call);
     }
 
     /// Writes the collected records to the audit trail. Never returns.
@@ -87,7 +88,7 @@ impl DeniedCalls {
         let mut allowance = Allowance::new(Instant::now());
         loop {
             tokio::time::sleep(RECORD_EVERY).await;
-            let taken = allowance.take(&mut self.lock(), Instant::now());
+            let taken = allowance.take(&mut lock(&self.waiting), Instant::now());
             if taken.is_empty() {
                 continue;
             }
@@ -96,15 +97,11 @@ impl DeniedCalls {
                 Err(error) => {
                     tracing::debug!(%error, "cannot record denied calls yet");
                     for (by, calls) in taken {
-                        self.lock().add(by, calls);
+                        lock(&self.waiting).add(by, calls);
                     }
                 }
             }
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, DeniedCallGroups> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -8,32 +8,12 @@ use tokio_util::sync::CancellationToken;
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 
+use crate::auth::policy::METHODS;
 use crate::replica_state::ReplicaState;
 use crate::transport::overload::OverloadDetector;
 
 /// How often the health is checked.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
-
-/// Services that need contact with the cluster. The empty name stands for the whole replica.
-const SERVICES_NEEDING_CLUSTER: [&str; 17] = [
-    "",
-    "evermint.v1.Providers",
-    "evermint.v1.Refreshes",
-    "evermint.v1.Inference",
-    "evermint.v1.Sandboxes",
-    "evermint.v1.Bundles",
-    "evermint.v1.Subscriptions",
-    "evermint.v1.Calls",
-    "evermint.v1.Clients",
-    "evermint.v1.Connectors",
-    "evermint.v1.Keys",
-    "evermint.v1.Logins",
-    "evermint.v1.People",
-    "evermint.v1.Profiles",
-    "evermint.v1.Resources",
-    "evermint.v1.SandboxTokens",
-    "evermint.v1.Webhooks",
-];
 
 /// Services that answer without contact with the cluster.
 const LOCAL_SERVICES: [&str; 2] = ["evermint.v1.Cluster", "evermint.v1.Audit"];
@@ -41,7 +21,7 @@ const LOCAL_SERVICES: [&str; 2] = ["evermint.v1.Cluster", "evermint.v1.Audit"];
 /// Reports the current health, and returns it.
 pub(crate) async fn start(replica: &ReplicaState, reporter: &HealthReporter) -> bool {
     let is_serving = can_serve(replica);
-    set(reporter, &SERVICES_NEEDING_CLUSTER, is_serving).await;
+    set(reporter, &services_needing_cluster(), is_serving).await;
     set(reporter, &LOCAL_SERVICES, true).await;
     is_serving
 }
@@ -78,7 +58,7 @@ pub(crate) async fn report(
 
         if can_serve(replica) != is_serving {
             is_serving = !is_serving;
-            set(reporter, &SERVICES_NEEDING_CLUSTER, is_serving).await;
+            set(reporter, &services_needing_cluster(), is_serving).await;
         }
 
         let has_lost_leader = replica.has_lost_leader();
@@ -87,8 +67,17 @@ pub(crate) async fn report(
         }
         had_lost_leader = has_lost_leader;
     }
-    set(reporter, &SERVICES_NEEDING_CLUSTER, false).await;
+    set(reporter, &services_needing_cluster(), false).await;
     set(reporter, &LOCAL_SERVICES, false).await;
+}
+
+/// Services that need contact with the cluster. The empty name stands for the whole replica.
+fn services_needing_cluster() -> Vec<&'static str> {
+    let mut names = Vec::from_iter(METHODS.iter().filter_map(|m| m.path.split('/').nth(1)));
+    names.retain(|name| name.starts_with("evermint.") && !LOCAL_SERVICES.contains(name));
+    names.dedup();
+    names.insert(0, "");
+    names
 }
 
 /// Whether the replica makes progress, and has a state that is fresh enough to be served.
@@ -129,7 +118,7 @@ mod tests {
             );
         }
 
-        let reported = SERVICES_NEEDING_CLUSTER.iter().chain(&LOCAL_SERVICES);
+        let reported = services_needing_cluster().into_iter().chain(LOCAL_SERVICES);
         assert_eq!(declared, reported.map(ToString::to_string).collect());
     }
 }

@@ -13,7 +13,6 @@ use tonic::transport::server::{TcpConnectInfo, TlsConnectInfo};
 use crate::auth::authenticate::{Authenticator, Credentials};
 use crate::auth::caller::{Call, Caller};
 use crate::error::Error;
-use crate::names;
 use crate::operations::Operations;
 use crate::transport::denied_calls::is_denied;
 use crate::transport::forwarded::Forwarded;
@@ -112,8 +111,8 @@ impl<'a> Exchange<'a> {
             .metrics
             .answered_http(self.name, response.status(), self.started);
         tracing::debug!(
-            { names::METHOD } = self.name,
-            { names::LATENCY_MS } = millis(self.started.elapsed()),
+            rpc.method = self.name,
+            latency_ms = millis(self.started.elapsed()),
             status = response.status().as_u16(),
             "request answered"
         );

@@ -27,7 +27,6 @@ use crate::auth::policy::{self, AllowedCallers, MethodPolicy, RoleScope};
 use crate::error::{self, Error};
 use crate::limits::bounds::Bounds;
 use crate::limits::rates::RateLimiter;
-use crate::names;
 use crate::ports::AuditExport;
 use crate::transport::anonymous::{self, AnonymousRequests};
 use crate::transport::denied_calls::{DeniedCalls, is_denied};
@@ -80,7 +79,7 @@ impl Middleware {
         };
         let mut response = match admitted {
             Ok(request) => {
-                let span = tracing::debug_span!("call", { names::METHOD } = path);
+                let span = tracing::debug_span!("call", rpc.method = path);
                 service(request).instrument(span).await
             }
             Err(error) => Status::from(error).into_http::<Body>(),
@@ -303,15 +302,15 @@ fn trace(method: &str, code: Code, started: Instant) {
     let latency_ms = || millis(started.elapsed());
     match code {
         Code::Internal | Code::Unknown | Code::DataLoss => tracing::warn!(
-            { names::METHOD } = method,
-            { names::CODE } = ?code,
-            { names::LATENCY_MS } = latency_ms(),
+            rpc.method = method,
+            rpc.code = ?code,
+            latency_ms = latency_ms(),
             "call failed"
         ),
         _ => tracing::debug!(
-            { names::METHOD } = method,
-            { names::CODE } = ?code,
-            { names::LATENCY_MS } = latency_ms(),
+            rpc.method = method,
+            rpc.code = ?code,
+            latency_ms = latency_ms(),
             "call answered"
         ),
     }

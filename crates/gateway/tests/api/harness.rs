@@ -9,7 +9,7 @@ use evermint_core::command::{Command, RaiseFeatureLevel};
 use evermint_core::id::{CredentialId, CredentialKey, Name, Workspace};
 use evermint_core::version::FEATURE_LEVEL;
 use evermint_gateway::testing::{FakeCluster, WantMaterial};
-use evermint_gateway::{Bounds, Config, LocalApi, Ports, ReadLimits, ServerError, Web, serve};
+use evermint_gateway::{Bounds, Config, LocalApi, Ports, ReadLimits, Web, serve};
 use evermint_proto::v1;
 use evermint_proto::v1::audit_client::AuditClient;
 use evermint_proto::v1::bundles_client::BundlesClient;
@@ -30,7 +30,7 @@ pub(crate) struct Harness {
     pub(crate) address: SocketAddr,
     pub(crate) channel: Channel,
     pub(crate) shutdown: CancellationToken,
-    pub(crate) server: JoinHandle<Result<(), ServerError>>,
+    pub(crate) server: JoinHandle<Result<(), evermint_tls::Error>>,
 }
 
 impl Harness {

@@ -13,7 +13,14 @@ use tonic::{Code, Status};
 use crate::harness::{Harness, client_credentials, credentials, strings};
 
 const KEY: &str = "-----BEGIN PRIVATE KEY-----\ncanary\n-----END PRIVATE KEY-----\n";
-const CERTIFICATE: &str = "-----BEGIN CERTIFICATE-----\nMIIB\n-----END CERTIFICATE-----\n";
+const CERTIFICATE: &str = "-----BEGIN CERTIFICATE-----
+MIG+MHICAQEwBQYDK2VwMAwxCjAIBgNVBAMMAWEwHhcNMjcwMTA4MjE0NzM0WhcN
+MjcwMTA5MjE0NzM0WjAMMQowCAYDVQQDDAFhMCowBQYDK2VwAyEAvKFkAdGXZatP
+nXEl2D8JHn8xnKlpKFtkIgl+ALkMQm0wBQYDK2VwA0EAtBrOPPh6HZF34GlVwJjx
+pdvvq3PRIstM2HcU0+0dsIfbS/+euy5v8jwzjCXEYRY1T5A8YGNDjrrvsqZ34dNJ
+CQ==
+-----END CERTIFICATE-----
+";
 
 fn graph(secret: &str) -> v1::CreateProviderRequest {
     v1::CreateProviderRequest {

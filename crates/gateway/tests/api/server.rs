@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use evermint_core::secret::Secret;
-use evermint_gateway::{AdminToken, Config, REASON, ServerError, TlsFiles, serve};
+use evermint_gateway::{AdminToken, Config, REASON, TlsFiles, serve};
 use evermint_proto::v1;
 use evermint_proto::v1::cluster_client::ClusterClient;
 use tokio::net::TcpListener;
@@ -194,7 +194,7 @@ async fn a_certificate_that_cannot_be_used_is_named() {
         (swapped, "contains no private key in PEM"),
     ] {
         let cluster = evermint_gateway::testing::FakeCluster::new();
-        let error: ServerError = serve(
+        let error: evermint_tls::Error = serve(
             TcpListener::bind("127.0.0.1:0").await.unwrap(),
             evermint_gateway::testing::ports(&cluster),
             Config {

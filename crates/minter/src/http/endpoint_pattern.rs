@@ -15,11 +15,10 @@ pub struct EndpointPattern(Pattern);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Pattern {
-    Host {
-        is_wildcard: bool,
-        host: String,
-        port: Option<u16>,
-    },
+    /// A host, with an optional port.
+    Host(String, Option<u16>),
+    /// The subdomains of a host, with an optional port.
+    Subdomains(String, Option<u16>),
     Prefix(Url),
 }
 
@@ -32,21 +31,12 @@ pub struct NotAPattern(String);
 
 impl EndpointPattern {
     pub(super) fn matches(&self, url: &Url) -> bool {
+        let actual = url.host_str().unwrap_or("");
+        let has_port = |port: &Option<u16>| port.is_none() || *port == url.port_or_known_default();
         match &self.0 {
-            Pattern::Host {
-                is_wildcard,
-                host,
-                port,
-            } => {
-                let actual = url.host_str().unwrap_or("");
-                let host_fits = if *is_wildcard {
-                    actual
-                        .strip_suffix(host.as_str())
-                        .is_some_and(|rest| rest.ends_with('.'))
-                } else {
-                    actual == host
-                };
-                host_fits && (port.is_none() || *port == url.port_or_known_default())
+            Pattern::Host(host, port) => actual == host && has_port(port),
+            Pattern::Subdomains(host, port) => {
+                actual.ends_with(&format!(".{host}")) && has_port(port)
             }
             Pattern::Prefix(prefix) => {
                 // The prefix must end at a path segment: `/prod` matches `/prod/token`, but not
@@ -75,10 +65,7 @@ impl FromStr for EndpointPattern {
             return plain.then_some(Self(Pattern::Prefix(url))).ok_or_else(bad);
         }
 
-        let (is_wildcard, rest) = match text.strip_prefix("*.") {
-            Some(rest) => (true, rest),
-            None => (false, text),
-        };
+        let rest = text.strip_prefix("*.").unwrap_or(text);
         // Parse the host as part of a URL to normalize it.
         let url = Url::parse(&format!("https://{rest}/")).map_err(|_| bad())?;
         let host = url.host_str().unwrap_or("").to_owned();
@@ -88,13 +75,12 @@ impl FromStr for EndpointPattern {
             Some((_, port)) if !rest.ends_with(']') => Some(port.parse().map_err(|_| bad())?),
             _ => None,
         };
-        plain
-            .then_some(Self(Pattern::Host {
-                is_wildcard,
-                host,
-                port,
-            }))
-            .ok_or_else(bad)
+        let pattern = if text.starts_with("*.") {
+            Pattern::Subdomains(host, port)
+        } else {
+            Pattern::Host(host, port)
+        };
+        plain.then_some(Self(pattern)).ok_or_else(bad)
     }
 }
 
@@ -102,17 +88,12 @@ evermint_core::string_conversions!(EndpointPattern);
 
 impl fmt::Display for EndpointPattern {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.0 {
-            Pattern::Prefix(url) => f.write_str(url.as_str()),
-            Pattern::Host {
-                is_wildcard,
-                host,
-                port,
-            } => {
-                f.write_str(if *is_wildcard { "*." } else { "" })?;
-                f.write_str(host)?;
-                port.map_or(Ok(()), |port| write!(f, ":{port}"))
-            }
-        }
+        let (wildcard, host, port) = match &self.0 {
+            Pattern::Prefix(url) => return f.write_str(url.as_str()),
+            Pattern::Host(host, port) => ("", host, port),
+            Pattern::Subdomains(host, port) => ("*.", host, port),
+        };
+        write!(f, "{wildcard}{host}")?;
+        port.map_or(Ok(()), |port| write!(f, ":{port}"))
     }
 }

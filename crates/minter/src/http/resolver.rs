@@ -87,22 +87,13 @@ impl std::fmt::Debug for CheckedResolver {
 }
 
 tokio::task_local! {
-    static PREPARED: Vec<SocketAddr>;
+    /// The addresses to which the request in its scope connects.
+    pub(crate) static PREPARED: Vec<SocketAddr>;
 }
 
 /// Gives reqwest the addresses that were looked up before the request. A lookup inside reqwest
 /// would count against the connect timeout.
 pub(crate) struct PreparedAddresses;
-
-impl PreparedAddresses {
-    /// Makes `request` connect to `addresses`.
-    pub(crate) fn scope<F: Future>(
-        addresses: Vec<SocketAddr>,
-        request: F,
-    ) -> impl Future<Output = F::Output> {
-        PREPARED.scope(addresses, request)
-    }
-}
 
 impl Resolve for PreparedAddresses {
     fn resolve(&self, _: Name) -> Resolving {

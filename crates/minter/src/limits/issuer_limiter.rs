@@ -3,13 +3,14 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::future::ready;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use evermint_core::losses::{GrantSource, Losses};
 use evermint_core::mint::{Admission, Blocked, DueMint, Outage};
 use evermint_core::requester::Requester;
 use evermint_core::time::{UnixMs, millis};
+use evermint_runtime::lock;
 use futures::future::BoxFuture;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, oneshot};
@@ -19,8 +20,8 @@ use crate::config::Config;
 use crate::limits::admissions::{Admissions, Next, Started};
 use crate::limits::queue::Place;
 use crate::limits::reader_places::ReaderPlaces;
-pub(crate) use crate::limits::request::Hold;
-use crate::limits::request::{Host, Outcome, Request};
+pub(crate) use crate::limits::request::{Hold, Outcome};
+use crate::limits::request::{Host, Request};
 use crate::limits::scoped_breakers::{Group, ScopedBreakers};
 
 /// The number of issuers above which idle ones are removed.
@@ -59,7 +60,7 @@ struct Driven {
 impl Driver {
     /// Applies a change, and then starts the requests that may start.
     fn update<T>(self: &Arc<Self>, change: impl FnOnce(&mut Driven, Instant) -> T) -> T {
-        let mut driven = locked(&self.0);
+        let mut driven = lock(&self.0);
         let now = Instant::now();
         let result = change(&mut driven, now);
         self.start_all(driven, now);
@@ -121,7 +122,7 @@ impl IssuerLimiters {
 
     /// The known issuers, and whether enough requests in a row have failed to open a breaker.
     pub(crate) fn breakers(&self) -> Vec<(String, bool)> {
-        let known = locked(&self.known);
+        let known = lock(&self.known);
         let is_open = |limiter: &IssuerLimiter| limiter.breakers(ScopedBreakers::is_issuer_failing);
         let limiters = known.limiters.values();
         limiters.map(|l| (l.host.to_string(), is_open(l))).collect()
@@ -135,7 +136,7 @@ impl IssuerLimiters {
 
     /// The limiter of one issuer.
     pub fn for_issuer(&self, authority: &str) -> Arc<IssuerLimiter> {
-        let mut known = locked(&self.known);
+        let mut known = lock(&self.known);
         if let Some(limiter) = known.limiters.get(authority) {
             return Arc::clone(limiter);
         }
@@ -145,7 +146,7 @@ impl IssuerLimiters {
                 let is_idle = Arc::strong_count(limiter) == 1
                     && limiter.breakers(ScopedBreakers::is_in_initial_state);
                 if is_idle {
-                    locked(&self.driver.0).admissions.forget(host);
+                    lock(&self.driver.0).admissions.forget(host);
                 }
                 !is_idle
             });
@@ -233,7 +234,7 @@ impl IssuerLimiter {
     /// A place among the readers whom the rate limit can serve in time.
     pub fn place_for_reader(&self, requester: &Requester) -> Option<Admission> {
         let app = (requester.workspace.clone(), requester.app);
-        let mut driven = locked(&self.driver.0);
+        let mut driven = lock(&self.driver.0);
         let issuer = driven.admissions.issuer(&self.host);
         let interval = issuer.interval(&app, Instant::now());
         drop(driven);
@@ -313,7 +314,7 @@ impl IssuerLimiter {
     }
 
     fn hold(&self, request: &Request) -> Option<Hold> {
-        let driven = locked(&self.driver.0);
+        let driven = lock(&self.driver.0);
         driven
             .admissions
             .blocked(&self.host, request, Instant::now())
@@ -325,12 +326,8 @@ impl IssuerLimiter {
     }
 
     fn breakers<T>(&self, inspect: impl FnOnce(&ScopedBreakers) -> T) -> T {
-        inspect(
-            &locked(&self.driver.0)
-                .admissions
-                .issuer(&self.host)
-                .breakers,
-        )
+        let mut driven = lock(&self.driver.0);
+        inspect(&driven.admissions.issuer(&self.host).breakers)
     }
 }
 
@@ -354,29 +351,9 @@ impl IssuerPermit {
         requester.is_some_and(|requester| requester.risks_grant)
     }
 
-    /// The issuer has granted the request.
-    pub fn succeeded(mut self) {
-        self.outcome = Outcome::Succeeded;
-    }
-
-    /// The issuer has refused the request. If a breaker stays open, the next mint probes it.
-    pub fn refused(mut self) {
-        self.outcome = Outcome::Refused;
-    }
-
-    /// The issuer answered that the app has exceeded a rate limit.
-    pub(crate) fn throttled(mut self) {
-        self.outcome = Outcome::Throttled;
-    }
-
-    /// The request did not reach the issuer, so its content cannot be the cause.
-    pub fn failed_to_connect(mut self) {
-        self.outcome = Outcome::Unreachable;
-    }
-
-    /// The issuer did not answer, or answered with a server error.
-    pub fn failed(mut self) {
-        self.outcome = Outcome::Failed;
+    /// Ends the request, and tells the circuit breakers what it has shown about the issuer.
+    pub fn report(mut self, outcome: Outcome) {
+        self.outcome = outcome;
     }
 }
 
@@ -384,16 +361,11 @@ impl Drop for IssuerPermit {
     fn drop(&mut self) {
         let (limiter, outcome) = (&self.limiter, self.outcome);
         let (pause, has_recovered) = limiter.driver.update(|Driven { admissions, .. }, now| {
-            let was_failing = admissions
-                .issuer(&limiter.host)
-                .breakers
-                .is_issuer_failing();
+            let is_failing =
+                |all: &mut Admissions| all.issuer(&limiter.host).breakers.is_issuer_failing();
+            let was_failing = is_failing(admissions);
             let pause = admissions.finish(&self.started, outcome, now);
-            let is_failing = admissions
-                .issuer(&limiter.host)
-                .breakers
-                .is_issuer_failing();
-            (pause, was_failing && !is_failing)
+            (pause, was_failing && !is_failing(admissions))
         });
 
         let (issuer, request) = (&*limiter.host, &self.started.request);
@@ -424,10 +396,6 @@ impl Drop for IssuerPermit {
             "issuer does not answer; pausing requests"
         );
     }
-}
-
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

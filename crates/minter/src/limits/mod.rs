@@ -9,5 +9,5 @@ pub(crate) mod issuer_limiter;
 mod queue;
 mod rate;
 mod reader_places;
-mod request;
+pub(crate) mod request;
 mod scoped_breakers;

@@ -4,11 +4,12 @@
 //! token, the workspace is *overloaded*, and the queue is kept so short that each mint is in time.
 
 use std::collections::{BTreeSet, HashMap};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use evermint_core::id::Workspace;
 use evermint_core::priority::READER_WAIT;
+use evermint_runtime::lock;
 use tokio::time::Instant;
 
 /// The longest wait that is planned during an overload. Other mints take a part of the rate too.
@@ -47,7 +48,7 @@ impl ReaderPlaces {
         workspace: &Workspace,
         interval: Duration,
     ) -> Option<ReaderPlace> {
-        let mut lines = self.lines();
+        let mut lines = lock(&self.lines);
         let line = lines.entry(workspace.clone()).or_default();
 
         let is_long_ago = |at: Instant| at.elapsed() >= READER_WAIT;
@@ -76,15 +77,11 @@ impl ReaderPlaces {
             arrival,
         })
     }
-
-    fn lines(&self) -> MutexGuard<'_, HashMap<Workspace, Line>> {
-        self.lines.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl Drop for ReaderPlace {
     fn drop(&mut self) {
-        let mut lines = self.places.lines();
+        let mut lines = lock(&self.places.lines);
         if let Some(line) = lines.get_mut(&self.workspace) {
             line.waiting.remove(&self.arrival);
             if line.waiting.is_empty() {

@@ -50,8 +50,10 @@ pub(crate) struct Hold {
 
 /// What a request has shown about its issuer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Outcome {
+pub enum Outcome {
+    /// The issuer has granted it.
     Succeeded,
+    /// The issuer has refused it. If a breaker stays open, the next mint probes it.
     Refused,
     /// Status 429.
     Throttled,

@@ -160,15 +160,10 @@ impl ScopedBreakers {
     /// others `are_waiting` to.
     pub(crate) fn has_other_probes(&self, group: &Group, are_waiting: impl Fn() -> bool) -> bool {
         let failing = self.failing.get(&(group.clone(), false));
-        failing.is_some_and(
-            |Failing {
-                 breaker,
-                 has_refused,
-                 ..
-             }| {
-                breaker.is_open() && !has_refused && (breaker.is_probing() || are_waiting())
-            },
-        )
+        failing.is_some_and(|failing| {
+            let breaker = &failing.breaker;
+            breaker.is_open() && !failing.has_refused && (breaker.is_probing() || are_waiting())
+        })
     }
 
     /// The widest group whose outage holds a request back.

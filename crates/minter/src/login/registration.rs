@@ -110,15 +110,11 @@ impl WebClient {
         if !answer.status.is_success() {
             let error: Value = serde_json::from_slice(body).unwrap_or_default();
             let said = ["error", "error_description"].map(|name| error[name].as_str());
-            let said: String = said
-                .iter()
-                .flatten()
-                .flat_map(|text| [": ", *text])
-                .collect();
+            let said = said.iter().flatten().map(|text| format!(": {text}"));
             return Err(RegistrationError::Refused {
                 endpoint: endpoint.to_owned(),
                 status: answer.status,
-                details: said,
+                details: said.collect(),
             });
         }
 

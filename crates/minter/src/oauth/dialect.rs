@@ -27,13 +27,6 @@ pub(super) const PARAMETER: &str = "param.";
 pub(super) const HEADER: &str = "header.";
 const ERROR: &str = "error.";
 
-/// The possible meanings of an error code of an issuer.
-const MEANINGS: [(&str, FailureClass); 3] = [
-    ("grant", FailureClass::GrantRefused),
-    ("client", FailureClass::ConfigRefused),
-    ("later", FailureClass::Throttled),
-];
-
 /// The material that describes how an issuer deviates from the standard. Profiles set them as
 /// defaults of their material.
 pub(crate) const DIALECT: &[MaterialField] = &[
@@ -89,20 +82,19 @@ pub(crate) const DIALECT: &[MaterialField] = &[
         "the meaning of the issuer's own error code: the grant has expired or was revoked, \
          the client or the request is wrong, or try later: error.token_revoked=grant",
     )
-    .format(MaterialFormat::OneOf(&[
-        MEANINGS[0].0,
-        MEANINGS[1].0,
-        MEANINGS[2].0,
-    ])),
+    .format(MaterialFormat::OneOf(&["grant", "client", "later"])),
 ];
 
 /// The meaning of an error code, if the material contains it.
 pub(crate) fn meaning(material: &Material<'_>, code: &str) -> Option<FailureClass> {
     let mut known = material.with_prefix(ERROR);
     let (_, meaning) = known.find(|(name, _)| !code.is_empty() && *name == code)?;
-    MEANINGS
-        .into_iter()
-        .find_map(|(name, class)| (name == meaning).then_some(class))
+    match meaning {
+        "grant" => Some(FailureClass::GrantRefused),
+        "client" => Some(FailureClass::ConfigRefused),
+        "later" => Some(FailureClass::Throttled),
+        _ => None,
+    }
 }
 
 /// Checks a name or a path such as `data.access_token`.

@@ -5,9 +5,10 @@
 //! would make valid assertions invalid.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::{Duration, SystemTime};
 
+use evermint_runtime::lock;
 use url::Url;
 
 use crate::http::transport::IssuerResponse;
@@ -58,7 +59,7 @@ pub struct Skews(Mutex<HashMap<String, Skew>>);
 impl Skews {
     /// Stores a difference; `None` removes it.
     pub fn learn(&self, url: &str, skew: Option<Skew>) {
-        let mut skews = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut skews = lock(&self.0);
         let issuer = issuer(url);
         match skew.filter(|skew| skew.size() <= SKEW_MAX) {
             Some(skew) if skews.len() < ISSUERS_MAX || skews.contains_key(&issuer) => {
@@ -74,7 +75,7 @@ impl Skews {
     /// The current time on the clock of the issuer at `url`, as far as it is known.
     pub fn now(&self, url: &str) -> SystemTime {
         let now = SystemTime::now();
-        let skews = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let skews = lock(&self.0);
         let corrected = match skews.get(&issuer(url)) {
             Some(Skew::Ahead(by)) => now.checked_sub(*by),
             Some(Skew::Behind(by)) => now.checked_add(*by),

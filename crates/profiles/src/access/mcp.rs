@@ -40,7 +40,7 @@ pub struct McpPattern {
 pub(super) fn read(policy: &BTreeMap<String, String>, warn: &mut Warn<'_>) -> Option<McpRules> {
     let field = |name| value(policy, name);
     let options = field("mcp").unwrap_or_default();
-    let has_allow_list = field("rules").is_some() || policy.get("rules").is_some_and(|r| r == "[]");
+    let has_allow_list = super::has_allow_list(policy);
 
     if !has_allow_list && field("deny_rules").is_none() && options.is_null() {
         return None;
@@ -50,31 +50,14 @@ pub(super) fn read(policy: &BTreeMap<String, String>, warn: &mut Warn<'_>) -> Op
     // As for HTTP, deny rules without an allow list leave the rest allowed.
     rules.allows_core_methods |= !has_allow_list;
 
-    for (i, rule) in field("rules").map(entries).iter().flatten().enumerate() {
-        let has_only_allow = rule.as_object().is_some_and(|members| members.len() == 1);
-        match pattern(&rule["allow"]) {
-            (pattern, None) if has_only_allow => rules.allow.push(pattern),
-            (_, problem) => {
-                let problem = problem.unwrap_or("has other fields than `allow`");
-                warn(
-                    &format!("rules[{i}]"),
-                    &format!("{problem}, and allows nothing"),
-                );
-
-                // The rule may have been meant to limit the tools. No tool has an empty name.
-                rules.allow.push(McpPattern {
-                    method: CALL.to_owned(),
-                    tools: vec![String::new()],
-                });
-            }
-        }
+    for allowed in super::allow_rules(policy, pattern, warn) {
+        // A rule with a problem may have been meant to limit the tools. No tool has an empty name.
+        rules.allow.push(allowed.unwrap_or_else(|| McpPattern {
+            method: CALL.to_owned(),
+            tools: vec![String::new()],
+        }));
     }
-    for (i, rule) in field("deny_rules")
-        .map(entries)
-        .iter()
-        .flatten()
-        .enumerate()
-    {
+    for (i, rule) in entries(policy, "deny_rules").iter().enumerate() {
         let (pattern, problem) = pattern(rule);
         if let Some(problem) = problem {
             warn(

@@ -24,6 +24,10 @@ use crate::write::{YamlTree, tree};
 /// The file types that [`Discovery`](evermint_core::profile::Discovery) supports.
 const FILE_KINDS: [&str; 3] = ["gcloud-adc", "google-service-account", "aws-credentials"];
 
+/// The fields with the pages of a login.
+const PAGE: &str = "authorization_endpoint";
+const DEVICE_PAGE: &str = "device_authorization_endpoint";
+
 /// Returns all problems of a profile in the order of its fields, without line numbers. These are
 /// errors, which reject the profile, and warnings, which do not.
 pub fn lint(profile: &Profile) -> Vec<Finding> {
@@ -102,7 +106,6 @@ impl<'p> Lint<'p> {
                     self.error(path, format!("is {got} bytes long, which is too long"));
                 }
             }
-            YamlTree::Flag(_) | YamlTree::Number(_) => {}
         }
     }
 
@@ -249,27 +252,14 @@ impl<'p> Lint<'p> {
         if let TokenUrl::Template(url) = &spec.token_url {
             self.url(&format!("{path}.token_url"), url, &sources);
         }
-        for (name, url) in [
-            ("revoke_url", &spec.revoke_url),
-            ("authorization_endpoint", &spec.authorization_endpoint),
-            (
-                "device_authorization_endpoint",
-                &spec.device_authorization_endpoint,
-            ),
-        ] {
-            // Login pages can have a query, such as `?access_type=offline`.
-            let (url, query) = url.split_once('?').unwrap_or((url, ""));
-            if query.contains(['{', '}', '#', ' ']) || (!query.is_empty() && name == "revoke_url") {
-                self.error(format!("{path}.{name}"), "has a query that is not allowed");
-            }
-            if !url.is_empty() {
-                self.url(&format!("{path}.{name}"), url, &sources);
-            }
-        }
+        let page = &spec.authorization_endpoint;
+        let device = &spec.device_authorization_endpoint;
+        self.optional_url(path, "revoke_url", &spec.revoke_url, &sources);
+        self.optional_url(path, PAGE, page, &sources);
+        self.optional_url(path, DEVICE_PAGE, device, &sources);
         self.login(&format!("{path}.login"), spec, &sources);
         self.behavior(path, spec, &sources);
-        let has_login = !spec.authorization_endpoint.is_empty()
-            || !spec.device_authorization_endpoint.is_empty();
+        let has_login = !page.is_empty() || !device.is_empty();
         if has_login && spec.strategy != Strategy::OAuth2RefreshToken {
             let problem = "must be oauth2-refresh-token to use endpoints for a login";
             self.error(format!("{path}.strategy"), problem);
@@ -330,24 +320,24 @@ impl<'p> Lint<'p> {
                 self.error(format!("{path}.when"), problem);
             }
             let device = &variant.device_authorization_endpoint;
-            for (name, url, may_have_query) in [
-                ("token_url", &variant.token_url, false),
-                ("revoke_url", &variant.revoke_url, false),
-                (
-                    "authorization_endpoint",
-                    &variant.authorization_endpoint,
-                    true,
-                ),
-                ("device_authorization_endpoint", device, true),
-            ] {
-                let (url, query) = url.split_once('?').unwrap_or((url, ""));
-                if query.contains(['{', '}', '#', ' ']) || !(query.is_empty() || may_have_query) {
-                    self.error(format!("{path}.{name}"), "has a query that is not allowed");
-                }
-                if !url.is_empty() {
-                    self.url(&format!("{path}.{name}"), url, sources);
-                }
-            }
+            self.optional_url(&path, "token_url", &variant.token_url, sources);
+            self.optional_url(&path, "revoke_url", &variant.revoke_url, sources);
+            self.optional_url(&path, PAGE, &variant.authorization_endpoint, sources);
+            self.optional_url(&path, DEVICE_PAGE, device, sources);
+        }
+    }
+
+    /// Checks the URL in the field `name`, unless it is empty. Only the pages of a login can have a
+    /// query, such as `?access_type=offline`.
+    fn optional_url(&mut self, path: &str, name: &str, url: &str, sources: &Sources<'_>) {
+        let field = format!("{path}.{name}");
+        let is_page = matches!(name, PAGE | DEVICE_PAGE);
+        let (url, query) = url.split_once('?').unwrap_or((url, ""));
+        if query.contains(['{', '}', '#', ' ']) || !(query.is_empty() || is_page) {
+            self.error(&field, "has a query that is not allowed");
+        }
+        if !url.is_empty() {
+            self.url(&field, url, sources);
         }
     }
 

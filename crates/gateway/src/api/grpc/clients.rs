@@ -31,7 +31,7 @@ use crate::error::{self, Error};
 use crate::operations::Operations;
 use crate::operations::clients::{SECRET_PREFIX, generate_secret};
 use crate::operations::objects::Object as _;
-use crate::operations::page::{List, by_age};
+use crate::operations::page::by_age;
 use crate::validate::{RequestValidator, entry};
 
 /// Maximum number of issuers that one call tests.
@@ -170,11 +170,11 @@ impl Operations {
         let state = self.state_to_list(call, workspace.as_ref())?;
         let clients = state.clients.values();
         let clients = clients.filter(|c| workspace.iter().all(|w| *w == c.workspace));
-        let (items, next) = by_age(clients.map(|c| (c.age(), Arc::clone(c))), page);
-        let list = List { items, next, state };
+        let listed = by_age(clients.map(|c| (c.age(), Arc::clone(c))), page);
+
         let now = self.replica.now();
         let (clients, next_page_token) =
-            page::fill_by_age(&list, |client| Some(encode(&list.state, client, now)));
+            page::fill_by_age(listed, |client| Some(encode(&state, client, now)));
         Ok(v1::ListClientsResponse {
             clients,
             next_page_token,
@@ -263,7 +263,8 @@ impl Operations {
     ) -> Result<v1::RotateClientSecretResponse, Error> {
         let (workspace, name) = named(&request.workspace, "name", &request.name)?;
         let keep_old = request.keep_old_ms.map(Duration::from_millis).ok_or_else(|| {
-            let problem = "is missing; give the time for which the old secret stays valid, or 0 if it has leaked";
+            let problem = "is missing; give the time for which the old secret stays valid, or 0 if it has \
+                           leaked, which needs the command line of 0.2.0 or later";
             error::invalid_field("keep_old_ms", problem)
         })?;
 

@@ -17,13 +17,13 @@ use evermint_protocol::voters::{VoterHealth, why_standby};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
-use zeroize::Zeroizing;
 
 use super::{encode, page};
 use crate::auth::caller::{Call, Caller};
 use crate::auth::roles::{Role, RoleTarget, Roles};
 use crate::error::{self, Error};
 use crate::operations::Operations;
+use crate::operations::login::steps::random;
 use crate::ports::RaftStatus;
 use crate::replica_state::ReplicaState;
 use crate::validate::RequestValidator;
@@ -231,10 +231,7 @@ impl Operations {
         fields.finish(|| Some(()))?;
 
         let permit = call.require(Role::Admin, RoleTarget::Everywhere)?;
-        let mut token = Zeroizing::new([0; 32]);
-        aws_lc_rs::rand::fill(&mut *token)
-            .map_err(|_| error::internal("the system provides no random numbers"))?;
-        let token = Secret::new(*token);
+        let token = Secret::new(*random::<32>()?);
         let id = JoinTokenId(sha256(token.expose()));
         let lifetime_ms = millis(lifetime.unwrap_or(JOIN_TOKEN_LIFETIME));
 

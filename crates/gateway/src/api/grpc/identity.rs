@@ -230,12 +230,7 @@ pub(super) fn encode(
 
     Some(v1::ClusterIdentity {
         issuer: issuer.url.clone(),
-        workspaces: issuer
-            .workspaces
-            .iter()
-            .filter(is_visible)
-            .cloned()
-            .collect(),
+        workspaces: super::encode::texts(issuer.workspaces.iter().filter(is_visible)),
         exported: issuer.is_exported,
         keys: keys.collect(),
         discovery: discovery(issuer).to_string(),

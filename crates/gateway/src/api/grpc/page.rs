@@ -1,18 +1,19 @@
 //! Decodes and encodes the page tokens of the methods that return lists.
 
+use std::sync::Arc;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use evermint_core::id::Workspace;
 
 use crate::error::{self, Error};
 use crate::operations::objects::Object;
-use crate::operations::page::{Age, List, PageRequest};
-use crate::validate::RequestValidator;
+use crate::operations::page::{Age, PageRequest};
+use crate::validate::{INVALID_PAGE_TOKEN, RequestValidator};
 
 /// Encodes where the next page begins; empty after the last page.
 fn token(next: Option<Age>) -> String {
-    next.map(|(created_at, id)| format!("{created_at:x}.{id:x}"))
-        .unwrap_or_default()
+    next.map_or_default(|(created_at, id)| format!("{created_at:x}.{id:x}"))
 }
 
 /// Maximum size of a page's entries. With its other fields, a page stays below the 4 MiB that gRPC
@@ -45,14 +46,11 @@ pub(super) fn fill<T, M: prost::Message>(
 
 /// [`fill`] for a list that is ordered by age. Returns the entries and the token of the next page.
 pub(super) fn fill_by_age<T: Object, M: prost::Message>(
-    list: &List<T>,
+    (items, next): (Vec<Arc<T>>, Option<Age>),
     encode: impl Fn(&T) -> Option<M>,
 ) -> (Vec<M>, String) {
-    let (entries, last) = fill(&list.items, |object| encode(object));
-    (
-        entries,
-        token(last.map(|object| object.age()).or(list.next)),
-    )
+    let (entries, last) = fill(&items, |object| encode(object));
+    (entries, token(last.map(|object| object.age()).or(next)))
 }
 
 /// Decodes the request for a list. No workspace means all of them.
@@ -64,8 +62,8 @@ pub(super) fn request(
 ) -> Result<(Option<Workspace>, PageRequest), Error> {
     let mut fields = RequestValidator::default();
     let workspace = workspaces(&mut fields, workspace, all_workspaces);
-    let after = decode(&mut fields, token);
-    fields.finish(|| Some((workspace?, PageRequest::new(after?, size))))
+    let after = fields.page_token(token, decode);
+    fields.finish(|| Some((workspace?, PageRequest::new(after, size))))
 }
 
 /// Decodes which workspace to list. The inner `None` means all of them, and the outer one that the
@@ -94,9 +92,7 @@ pub(super) fn by_key<T>(
     size: u32,
 ) -> Result<(Vec<T>, String), Error> {
     let after = URL_SAFE_NO_PAD.decode(token);
-    let after = after.map_err(|_| {
-        error::invalid_field("page_token", "is not a valid page token for this list")
-    })?;
+    let after = after.map_err(|_| error::invalid_field("page_token", INVALID_PAGE_TOKEN))?;
     let mut rest: Vec<_> = entries
         .filter(|(key, _)| *key.as_bytes() > *after)
         .collect();
@@ -112,20 +108,11 @@ pub(super) fn by_key<T>(
     Ok((rest.into_iter().map(|(_, entry)| entry).collect(), next))
 }
 
-/// Decodes a token; an empty one means the first page.
-fn decode(fields: &mut RequestValidator, token: &str) -> Option<Option<Age>> {
-    if token.is_empty() {
-        return Some(None);
-    }
-    let age = token.split_once('.').and_then(|(created_at, id)| {
-        let created_at = u64::from_str_radix(created_at, 16).ok()?;
-        let id = u128::from_str_radix(id, 16).ok()?;
-        Some((created_at, id))
-    });
-    if age.is_none() {
-        fields.problem("page_token", "is not a valid page token for this list");
-    }
-    age.map(Some)
+/// The reverse of [`token`].
+fn decode(token: &str) -> Option<Age> {
+    let (created_at, id) = token.split_once('.')?;
+    let created_at = u64::from_str_radix(created_at, 16).ok()?;
+    Some((created_at, u128::from_str_radix(id, 16).ok()?))
 }
 
 #[cfg(test)]
@@ -161,8 +148,10 @@ mod tests {
     fn a_page_token_is_decoded_as_it_was_encoded() {
         let age = Some((7, 1 << 100));
         let mut fields = RequestValidator::default();
-        assert_eq!(decode(&mut fields, &token(age)), Some(age));
-        assert_eq!(decode(&mut fields, &token(None)), Some(None));
-        assert_eq!(decode(&mut fields, "7"), None);
+        assert_eq!(fields.page_token(&token(age), decode), age);
+        assert_eq!(fields.page_token(&token(None), decode), None);
+        assert!(!fields.has("page_token"));
+        assert_eq!(fields.page_token("7", decode), None);
+        assert!(fields.has("page_token"));
     }
 }

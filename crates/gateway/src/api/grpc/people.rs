@@ -330,11 +330,7 @@ fn encode_entry((entry, state): &(Entry, AccessState)) -> v1::AccessEntry {
         name: entry.name.to_string(),
         object: entry.object(),
         state: state.to_string(),
-        former_holders: entry
-            .former_holders
-            .iter()
-            .map(ToString::to_string)
-            .collect(),
+        former_holders: super::encode::texts(&entry.former_holders),
         ends_at_ms: entry.ends_at.map(|end| end.0),
     }
 }

@@ -17,7 +17,7 @@ use crate::auth::roles::Role;
 use crate::error::{self, Error};
 use crate::operations::Operations;
 use crate::operations::destinations::ReplacedKeys;
-use crate::operations::profiles::{Imported, ProfileFinding};
+use crate::operations::profiles::ProfileFinding;
 use crate::validate::RequestValidator;
 
 /// Maximum total length of the profiles in one request, in bytes. An import is a single log entry.
@@ -87,21 +87,18 @@ impl Operations {
     ) -> Result<v1::ImportProfilesResponse, Error> {
         let scope = scope(&request.workspace, request.platform)?;
         let texts = texts(request.texts)?;
-        let Imported {
-            written,
-            findings,
-            destinations,
-        } = self
+        let imported = self
             .store_profiles(call, scope, &texts, &ReplacedKeys::default())
             .await?;
+        let written = imported.written;
         let profiles = written.iter().flat_map(|written| &written.result);
 
         Ok(v1::ImportProfilesResponse {
             imported: written.is_some(),
-            findings: findings.into_iter().map(encode_finding).collect(),
+            findings: imported.findings.into_iter().map(encode_finding).collect(),
             profiles: profiles.map(encode).collect(),
             position: written.map_or(0, |written| written.position.0),
-            destinations,
+            destinations: imported.destinations,
         })
     }
 
@@ -113,20 +110,17 @@ impl Operations {
         let scope = scope(&request.workspace, request.platform)?;
         let texts = texts(request.text.into_iter().collect())?;
         let version = request.expected_version;
-        let Imported {
-            written,
-            findings,
-            destinations,
-        } = self
+        let imported = self
             .replace_profile(call, scope, &texts, version, &ReplacedKeys::default())
             .await?;
 
+        let written = imported.written;
         Ok(v1::UpdateProfileResponse {
             updated: written.is_some(),
-            findings: findings.into_iter().map(encode_finding).collect(),
+            findings: imported.findings.into_iter().map(encode_finding).collect(),
             profile: written.as_ref().and_then(|w| w.result.as_ref()).map(encode),
             position: written.map_or(0, |written| written.position.0),
-            destinations,
+            destinations: imported.destinations,
         })
     }
 

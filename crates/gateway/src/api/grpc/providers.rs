@@ -24,7 +24,7 @@ use crate::auth::roles::Role;
 use crate::error::{self, Error};
 use crate::operations::commit::{PENDING, Probe, Verification, Wait};
 use crate::operations::objects::Object as _;
-use crate::operations::page::{List, of_sorted};
+use crate::operations::page::of_sorted;
 use crate::operations::plan::Planned;
 use crate::operations::plan::change::{Mode, PlainValue, ProviderChange, SecretSource, Subject};
 use crate::operations::{Operations, Written};
@@ -88,13 +88,12 @@ impl Operations {
             .plain_providers_by_age(after)
             .filter(|p| workspace.iter().all(|w| *w == p.workspace))
             .filter(|p| has_all(&p.labels, &request.labels));
-        let (items, next) = of_sorted(rest.map(|p| (p.age(), Arc::clone(p))), page);
-        let list = List { items, next, state };
+        let listed = of_sorted(rest.map(|p| (p.age(), Arc::clone(p))), page);
 
         let now = self.replica.now();
         let catalog = self.catalog();
-        let (providers, next_page_token) = page::fill_by_age(&list, |provider| {
-            Some(encode::provider(&list.state, catalog, provider, now))
+        let (providers, next_page_token) = page::fill_by_age(listed, |provider| {
+            Some(encode::provider(&state, catalog, provider, now))
         });
         Ok(v1::ListProvidersResponse {
             providers,

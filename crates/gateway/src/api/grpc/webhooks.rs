@@ -21,6 +21,7 @@ use crate::auth::caller::Call;
 use crate::auth::roles::Role;
 use crate::error::{self, Error};
 use crate::operations::Operations;
+use crate::operations::login::steps::random;
 use crate::validate::RequestValidator;
 
 /// Maximum length of a receiver's URL, in bytes.
@@ -106,7 +107,8 @@ impl Operations {
             (true, Some(ms)) => fields.at_most("grace_ms", ms, GRACE_MAX_MS),
             (true, None) => fields.problem(
                 "grace_ms",
-                "is missing; give the time for which the old secret keeps signing, or 0 if it has leaked",
+                "is missing; give the time for which the old secret keeps signing, or 0 if it has leaked, \
+                 which needs the command line of 0.2.0 or later",
             ),
             (false, Some(1..)) => fields.problem("grace_ms", "needs rotate_secret"),
             (false, Some(0) | None) => {}
@@ -195,13 +197,11 @@ impl Operations {
     /// Generates a signing key of 256 bits. Returns its text for the receiver (`whsec_…`) and its
     /// encrypted form.
     fn new_webhook_key(&self, id: WebhookId) -> Result<(Secret, Sealed), Error> {
-        let mut random = vec![0; 32];
-        aws_lc_rs::rand::fill(&mut random)
-            .map_err(|_| error::internal("the system provides no random numbers"))?;
+        let random = random::<32>()?;
         let mut text = String::with_capacity(64);
         text.push_str("whsec_");
-        STANDARD.encode_string(&random, &mut text);
-        let key = self.seal(&Context::Webhook { id }, &Secret::new(random))?;
+        STANDARD.encode_string(random.as_slice(), &mut text);
+        let key = self.seal(&Context::Webhook { id }, &Secret::new(random.as_slice()))?;
         Ok((Secret::from(text), key))
     }
 }

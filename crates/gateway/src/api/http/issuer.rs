@@ -27,8 +27,7 @@ pub(super) async fn document(State(server): State<Arc<HttpServer>>, request: Req
         .url
         .splitn(4, '/')
         .nth(3)
-        .map(|path| format!("/{path}"))
-        .unwrap_or_default();
+        .map_or_default(|path| format!("/{path}"));
     let path = request.uri().path();
     let (name, body) = match path.strip_prefix(&issuer_path).unwrap_or(path) {
         DISCOVERY_PATH => ("GET /.well-known/openid-configuration", discovery(issuer)),

@@ -7,6 +7,7 @@ use std::time::Duration;
 use axum::extract::Request;
 use axum::http::request::Parts;
 use axum::http::{HeaderValue, Method, StatusCode, header};
+use axum::response::IntoResponse;
 use axum::response::Response;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -81,7 +82,7 @@ pub(crate) async fn answer(server: Arc<HttpServer>, request: Request) -> Respons
         (&Method::GET, CALLBACK) => callback(&mut visit).await,
         (&Method::GET | &Method::POST, link) if link != CALLBACK => open(&mut visit, link).await,
         _ => {
-            let mut refused = visit.view.notice(
+            let refused = visit.view.notice(
                 StatusCode::METHOD_NOT_ALLOWED,
                 "Open this page in a browser",
             );
@@ -90,10 +91,7 @@ pub(crate) async fn answer(server: Arc<HttpServer>, request: Request) -> Respons
             } else {
                 "GET, HEAD, POST"
             };
-            refused
-                .headers_mut()
-                .insert(header::ALLOW, HeaderValue::from_static(allowed));
-            Ok(refused)
+            Ok(([(header::ALLOW, allowed)], refused).into_response())
         }
     };
 
@@ -128,8 +126,7 @@ fn stops_at(head: &Parts) -> Option<StartPage> {
     let text = |name| {
         head.headers
             .get(name)
-            .map(|value| String::from_utf8_lossy(value.as_bytes()).to_lowercase())
-            .unwrap_or_default()
+            .map_or_default(|value| String::from_utf8_lossy(value.as_bytes()).to_lowercase())
     };
     let agent = text("user-agent");
     let is_script = agent.is_empty() || LIBRARIES.iter().any(|name| agent.starts_with(name));

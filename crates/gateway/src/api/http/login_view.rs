@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use askama::Template;
 use axum::http::{HeaderName, HeaderValue, StatusCode, header};
+use axum::response::IntoResponse;
 use axum::response::Response;
 use evermint_core::id::Name;
 use evermint_core::secret::Secret;
@@ -131,13 +132,8 @@ impl View {
     }
 
     pub(super) fn busy(&self) -> Response {
-        let mut response = self.page(StatusCode::SERVICE_UNAVAILABLE, "One moment", Content::Busy);
-        for name in [header::REFRESH, header::RETRY_AFTER] {
-            response
-                .headers_mut()
-                .insert(name, HeaderValue::from_static("2"));
-        }
-        response
+        let page = self.page(StatusCode::SERVICE_UNAVAILABLE, "One moment", Content::Busy);
+        ([(header::REFRESH, "2"), (header::RETRY_AFTER, "2")], page).into_response()
     }
 
     pub(super) fn redirect(&self, to: &Url) -> Response {
@@ -165,19 +161,14 @@ impl View {
         let html = page.render().expect("the template only formats strings");
 
         let kind = HeaderValue::from_static("text/html; charset=utf-8");
-        let mut response = response::secret(status, kind, Secret::from(html));
-        for (name, value) in [
+        let headers = [
             (header::CONTENT_SECURITY_POLICY, POLICY),
             // The address of each page contains a secret.
             (header::REFERRER_POLICY, "no-referrer"),
             (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
             (HeaderName::from_static("x-robots-tag"), "noindex"),
-        ] {
-            response
-                .headers_mut()
-                .insert(name, HeaderValue::from_static(value));
-        }
-        response
+        ];
+        (headers, response::secret(status, kind, Secret::from(html))).into_response()
     }
 }
 

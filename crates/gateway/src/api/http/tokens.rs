@@ -41,11 +41,10 @@ const WAIT_MAX: Duration = Duration::from_secs(60);
 const WAIT_MAX_HTTP1: Duration = Duration::from_secs(25);
 
 /// The names in the path.
-#[derive(Deserialize)]
+#[derive(Default, Deserialize)]
+#[serde(default)]
 pub(crate) struct Names {
-    #[serde(default)]
     provider: String,
-    #[serde(default)]
     key: String,
 }
 
@@ -67,16 +66,14 @@ impl Names {
 
 /// The parameters of the query.
 #[derive(Default, Deserialize)]
+#[serde(default)]
 pub(super) struct Parameters {
-    #[serde(default)]
     workspace: String,
     /// Seconds to wait for a token other than the one in `if-none-match`.
-    #[serde(default)]
     wait: u64,
     /// Chooses among clients that accept the same identity token.
     client_id: Option<String>,
     /// The user whose token is wanted from a connector.
-    #[serde(default)]
     user: String,
     /// The `etag` or the generation of a token that an API has refused.
     refused: Option<String>,

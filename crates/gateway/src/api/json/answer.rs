@@ -4,10 +4,12 @@ use std::time::Duration;
 
 use axum::body::{Body, Bytes};
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
+use axum::response::IntoResponse;
 use axum::response::Response;
 use bytes::{Buf as _, BytesMut};
 use evermint_proto::metadata::POSITION;
 use evermint_proto::reason::Reason;
+use futures::StreamExt;
 use http_body_util::BodyExt as _;
 use prost_reflect::{DynamicMessage, FieldDescriptor, SerializeOptions};
 use serde_json::{Value as Json, json};
@@ -160,28 +162,22 @@ async fn convert_messages(binding: &Binding, grpc: Response) -> Result<Response,
 /// Sends one field of each message. An error aborts the answer, so that the client does not take a
 /// part for the whole.
 fn download(field: FieldDescriptor, first: Bytes, rest: Messages) -> Response {
-    let parts = futures::stream::try_unfold((Some(first), rest), move |(first, mut rest)| {
-        let field = field.clone();
-        async move {
-            let next = match first {
-                Some(first) => Some(first),
-                None => rest.next().await?,
-            };
-            let Some(next) = next else {
-                return Ok(None);
-            };
-            let message = DynamicMessage::decode(field.parent_message().clone(), next);
-            let message = message.map_err(|_| unreadable())?;
-            let part: Option<Bytes> = message.get_field(&field).as_bytes().cloned();
-            Ok::<_, Status>(Some((part.unwrap_or_default(), (None, rest))))
-        }
+    let rest = futures::stream::try_unfold(rest, |mut rest| async {
+        Ok::<_, Status>(rest.next().await?.map(|next| (next, rest)))
     });
-    let mut answer = Response::new(Body::from_stream(parts));
-    let headers = answer.headers_mut();
-    let bytes = HeaderValue::from_static("application/octet-stream");
-    headers.insert(header::CONTENT_TYPE, bytes);
-    headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    answer
+    let messages = futures::stream::iter([Ok(first)]).chain(rest);
+    let parts = messages.map(move |bytes| -> Result<Bytes, Status> {
+        let message = DynamicMessage::decode(field.parent_message().clone(), bytes?);
+        let message = message.map_err(|_| unreadable())?;
+        let part = message.get_field(&field).as_bytes().cloned();
+        Ok(part.unwrap_or_default())
+    });
+
+    let headers = [
+        (header::CONTENT_TYPE, "application/octet-stream"),
+        (header::CACHE_CONTROL, "no-store"),
+    ];
+    (headers, Body::from_stream(parts)).into_response()
 }
 
 /// The answer for an error: the form of the other HTTP paths, with the invalid fields.

@@ -2,13 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use evermint_core::client::{IdentityRule, matches};
 use evermint_core::id::Workspace;
 use evermint_core::port::StateView;
 use evermint_core::state::State;
+use evermint_runtime::lock;
 
 use crate::auth::caller::Caller;
 use crate::auth::client_session::{ClientSession, Proof};
@@ -169,7 +170,7 @@ impl Issuers {
     /// Returns the key cache of an issuer. That of an issuer which a rule names is never dropped,
     /// because its keys are needed while the issuer is down.
     fn keys(&self, state: &State, name: &str) -> Arc<Keys> {
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = lock(&self.known);
         if known.len() >= ISSUERS_KEPT && !known.contains_key(name) {
             let named = identity_rules::issuers(state).map(|(issuer, _)| issuer);
             let named: BTreeSet<_> = named.collect();

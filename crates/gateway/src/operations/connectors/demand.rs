@@ -6,8 +6,7 @@
 //! A *reader* is a sandbox or client that asks for a token. The *backlog* consists of the mints
 //! that became due while the cluster was stopped or had no leader. Readers wait for those too.
 
-use std::collections::HashSet;
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use evermint_core::command::{Command, DropExpiredTokens, MintOnDemand};
@@ -19,6 +18,7 @@ use evermint_core::provider::Sandbox;
 use evermint_core::state::State;
 use evermint_core::time::UnixMs;
 use evermint_core::{bundle, derived};
+use evermint_runtime::lock;
 use futures::StreamExt as _;
 use tokio::time::Instant;
 
@@ -45,10 +45,6 @@ const ANNOUNCEMENT_DELAY: Duration = Duration::from_millis(500);
 const DROP_EVERY: Duration = Duration::from_secs(60);
 
 impl Operations {
-    pub(crate) fn demands(&self) -> MutexGuard<'_, HashSet<CredentialId>> {
-        self.demands.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Requests the next mint of a credential if a read at this time should cause one, and tells its
     /// owner if the reader has no token. Does not wait for the log.
     ///
@@ -102,7 +98,7 @@ impl Operations {
         let id = credential.id.clone();
         let generation = credential.generation;
         // Concurrent readers on this replica share one proposal.
-        if self.demands().insert(id.clone()) {
+        if lock(&self.demands).insert(id.clone()) {
             let operations = Arc::clone(self);
             tokio::spawn(async move {
                 let command = Command::MintOnDemand(MintOnDemand {
@@ -116,7 +112,7 @@ impl Operations {
                         tokio::time::sleep(DEMAND_INTERVAL / 2).await;
                     }
                 }
-                operations.demands().remove(&id);
+                lock(&operations.demands).remove(&id);
             });
         }
         Some(DEMAND_INTERVAL)

@@ -66,9 +66,7 @@ impl<'a> UserSettings<'a> {
         connector: &'a Provider,
     ) -> Self {
         let profile = found.map(CatalogEntry::profile);
-        let tenancy = profile
-            .map(|profile| tenancy(state, profile, connector))
-            .unwrap_or_default();
+        let tenancy = profile.map_or_default(|profile| tenancy(state, profile, connector));
         Self {
             connector,
             profile,

@@ -24,6 +24,7 @@ use super::refresh::NOT_STORED;
 use super::removals::Removals;
 use super::stages::{StaticValues, Steps};
 use crate::error::{self, Error};
+use crate::operations::route_plan::header_keys;
 use crate::validate::entry;
 
 impl Planner<'_> {
@@ -156,12 +157,7 @@ impl Planner<'_> {
         let mut warnings = Vec::new();
         for route in self.state.routes_of(stored) {
             let name = &route.name;
-            for key in route
-                .upstream
-                .headers
-                .values()
-                .flat_map(|header| &header.credential)
-            {
+            for key in header_keys(&route.upstream) {
                 if values
                     .get(key)
                     .is_some_and(|value| value.text().contains(char::is_control))

@@ -68,9 +68,7 @@ pub(crate) fn stored_request(
         .keys()
         .filter(|name| *name != REFRESH_TOKEN && policy.takes(config.strategy, name));
     let spec = profile.and_then(|profile| profile.spec_of(credential));
-    let mut material = spec
-        .map(|s| s.placed_in(&config.token_url))
-        .unwrap_or_default();
+    let mut material = spec.map_or_default(|s| s.placed_in(&config.token_url));
     material.extend(config.material.clone());
 
     Some(RefreshRequest {

@@ -6,12 +6,13 @@
 //! that alone while it cannot write.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use evermint_core::assertion::{Assertion, UsedAssertions};
 use evermint_core::command::{Command, Done, UseAssertion};
 use evermint_core::id::ClientId;
+use evermint_runtime::lock;
 
 use crate::auth::caller::Permit;
 use crate::error::{self, Error};
@@ -70,10 +71,7 @@ impl Operations {
             return false;
         }
 
-        let mut local = self
-            .assertions
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut local = lock(&self.assertions);
 
         // The map grows only with a new client, so that is when the deleted ones are removed.
         if !local.contains_key(&client) {

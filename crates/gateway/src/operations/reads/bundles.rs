@@ -16,16 +16,16 @@ use evermint_core::provider::Sandbox;
 use evermint_core::refused_key::KeyOutcome;
 use evermint_core::state::State;
 use evermint_core::time::UnixMs;
+use evermint_core::time::millis;
 use evermint_metrics::Counted;
 use evermint_proto::v1;
+use evermint_proto::v1::encoded;
 use tokio::time::Instant;
 
 use crate::auth::caller::{Call, Caller, Permit};
 use crate::auth::roles::Role;
-use crate::bundle::build::EncodedBundle;
 use crate::bundle::cache;
 use crate::error::{self, Error};
-use crate::names;
 use crate::operations::Operations;
 use crate::operations::sandboxes::ownership::check_may_use;
 
@@ -34,26 +34,6 @@ pub(crate) struct SandboxName {
     pub(crate) workspace: Workspace,
     /// A name, or an id in text form.
     pub(crate) name: Name,
-}
-
-/// Requirements of a reader for its bundle.
-#[derive(Default)]
-pub(crate) struct BundleRequest {
-    /// Includes everything that was committed when the call began.
-    pub(crate) consistent: bool,
-    /// The position of the last bundle that the reader saw.
-    pub(crate) min_position: Position,
-    /// Tokens that expire earlier are listed and renewed.
-    pub(crate) min_ttl: Duration,
-}
-
-/// A bundle, with its state at the time of the read.
-pub(crate) struct BundleRead {
-    pub(crate) bundle: Arc<EncodedBundle>,
-    pub(crate) staleness: Duration,
-    pub(crate) now: UnixMs,
-    /// Credentials whose token expires within `min_ttl`.
-    pub(crate) expiring: Vec<v1::CredentialRef>,
 }
 
 /// A token that an API has refused, or a refused key that works again.
@@ -73,12 +53,14 @@ impl Operations {
         self: &Arc<Self>,
         call: &Call,
         sandbox: Option<&SandboxName>,
-        request: BundleRequest,
-    ) -> Result<BundleRead, Error> {
+        request: &v1::GetBundleRequest,
+    ) -> Result<encoded::GetBundleResponse, Error> {
         if request.consistent {
             self.replica.catch_up().await?;
         }
-        self.replica.admit_reader(request.min_position).await?;
+        self.replica
+            .admit_reader(Position(request.min_generation))
+            .await?;
         let (sandbox, permit) = self.readable_sandbox(call, sandbox).await?;
         let not_found = || error::not_found(Kind::Sandbox, &sandbox.name);
         self.record_read(&call.caller, &permit, sandbox.id).await?;
@@ -92,17 +74,18 @@ impl Operations {
         let staleness = self.replica.check_staleness()?;
         call.caller.check(&*self.replica.view)?;
         let now = self.replica.now();
-        let good_until = now + request.min_ttl;
-        if !request.min_ttl.is_zero() {
+        let good_until = now + Duration::from_millis(request.min_ttl_ms);
+        if request.min_ttl_ms > 0 {
             self.renew_early(permit, sandbox.id, good_until);
         }
         let expiring = bundle.ends.iter().filter(|(_, end)| *end < good_until);
 
-        Ok(BundleRead {
+        Ok(encoded::GetBundleResponse {
             expiring: expiring.map(|(credential, _)| credential.clone()).collect(),
-            bundle,
-            staleness,
-            now,
+            bundle: Some(bundle.bytes.clone()),
+            staleness_ms: millis(staleness),
+            server_time_ms: now.0,
+            no_leader: self.replica.lacks_leader(),
         })
     }
 
@@ -128,7 +111,8 @@ impl Operations {
             has_user: sandbox.user.is_some(),
             caller: call.caller,
             bundles,
-            sent: SentBundle::Revision(known_revision),
+            sent_revision: known_revision,
+            sent_generation: None,
             next_heartbeat: Instant::now(),
             had_lost_leader: false,
             was_overloaded: false,
@@ -176,11 +160,8 @@ impl Operations {
 
         self.demand(&credential);
 
-        let outcome = match credential.check_early_mint(
-            report.generation,
-            Early::Rejected,
-            self.replica.now(),
-        ) {
+        let now = self.replica.now();
+        let outcome = match credential.check_early_mint(report.generation, Early::Rejected, now) {
             // A mint in progress may be one in doubt, whose retry the report brings forward.
             Ok(()) | Err(EarlyMintRefusal::NotBefore(_) | EarlyMintRefusal::InProgress) => {
                 self.accept_report(&permit, &credential).await?
@@ -300,7 +281,10 @@ pub(crate) struct BundleWatcher {
     /// Checked again before each message: a watch ends when the caller's credentials expire.
     caller: Caller,
     bundles: cache::Watch,
-    sent: SentBundle,
+    /// The revision of the bundle that the reader has.
+    sent_revision: String,
+    /// Its generation; `None` if the reader has it from an earlier watch.
+    sent_generation: Option<Position>,
     next_heartbeat: Instant,
     /// Whether the replica had lost its leader at the time of the last message.
     had_lost_leader: bool,
@@ -309,38 +293,18 @@ pub(crate) struct BundleWatcher {
     _counted: Counted,
 }
 
-/// The bundle that the reader has.
-enum SentBundle {
-    /// A bundle of this revision, from an earlier watch.
-    Revision(String),
-    /// The bundle that was sent last.
-    Bundle(Arc<EncodedBundle>),
-}
-
-/// A message to a watcher.
-pub(crate) struct BundleUpdate {
-    /// The new bundle; `None` for a heartbeat.
-    pub(crate) bundle: Option<Arc<EncodedBundle>>,
-    /// The position of the newest bundle.
-    pub(crate) position: Position,
-    pub(crate) lacks_leader: bool,
-    pub(crate) is_overloaded: bool,
-    pub(crate) staleness: Duration,
-    pub(crate) now: UnixMs,
-}
-
 impl BundleWatcher {
-    /// Waits for the next message.
+    /// Waits for the next message. A heartbeat has no bundle.
     ///
     /// # Errors
     /// The reason why the watch ends.
-    pub(crate) async fn next(&mut self) -> Result<BundleUpdate, Error> {
+    pub(crate) async fn next(&mut self) -> Result<encoded::WatchBundleResponse, Error> {
         self.wait().await.inspect_err(|error| {
-            tracing::debug!({ names::SANDBOX } = %self.sandbox, %error, "watch ended");
+            tracing::debug!(sandbox = %self.sandbox, %error, "watch ended");
         })
     }
 
-    async fn wait(&mut self) -> Result<BundleUpdate, Error> {
+    async fn wait(&mut self) -> Result<encoded::WatchBundleResponse, Error> {
         let operations = Arc::clone(&self.operations);
         let replica = &operations.replica;
         loop {
@@ -359,7 +323,10 @@ impl BundleWatcher {
             } else {
                 None
             };
-            let is_sent = self.reader_has(&newest);
+            let is_sent = self.sent_revision == newest.revision
+                && self
+                    .sent_generation
+                    .is_none_or(|sent| sent == newest.generation);
             let has_lost_leader = replica.has_lost_leader();
             let is_overloaded = replica.is_overloaded();
             let has_news = !is_sent
@@ -369,14 +336,15 @@ impl BundleWatcher {
                 self.had_lost_leader = has_lost_leader;
                 self.was_overloaded = is_overloaded;
                 self.next_heartbeat = Instant::now() + replica.limits.heartbeat;
-                self.sent = SentBundle::Bundle(Arc::clone(&newest));
-                return Ok(BundleUpdate {
-                    position: newest.generation,
-                    lacks_leader: replica.lacks_leader(),
-                    is_overloaded,
-                    bundle: (!is_sent).then_some(newest),
-                    staleness,
-                    now: replica.now(),
+                self.sent_revision.clone_from(&newest.revision);
+                self.sent_generation = Some(newest.generation);
+                return Ok(encoded::WatchBundleResponse {
+                    bundle: (!is_sent).then(|| newest.bytes.clone()),
+                    staleness_ms: millis(staleness),
+                    server_time_ms: replica.now().0,
+                    generation: newest.generation.0,
+                    no_leader: replica.lacks_leader(),
+                    overloaded: is_overloaded,
                 });
             }
 
@@ -395,15 +363,6 @@ impl BundleWatcher {
                 () = tokio::time::sleep_until(wake) => {}
                 () = operations.shutdown.cancelled() => {}
                 _ = self.caller.ended(&*replica.view) => {}
-            }
-        }
-    }
-
-    fn reader_has(&self, bundle: &EncodedBundle) -> bool {
-        match &self.sent {
-            SentBundle::Revision(revision) => *revision == bundle.revision,
-            SentBundle::Bundle(sent) => {
-                (sent.generation, &sent.revision) == (bundle.generation, &bundle.revision)
             }
         }
     }

@@ -5,7 +5,7 @@
 
 use std::collections::HashMap;
 use std::net::IpAddr;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use evermint_core::audit::{ClientReads, Origin, READS_MAX};
@@ -13,6 +13,7 @@ use evermint_core::command::{Command, RecordClientReads};
 use evermint_core::id::{ClientId, CredentialId};
 use evermint_core::provider::Provider;
 use evermint_core::time::UnixMs;
+use evermint_runtime::lock;
 
 use crate::auth::caller::Permit;
 use crate::operations::Operations;
@@ -43,7 +44,7 @@ struct Group {
 impl ReadGroups {
     /// Counts a read.
     pub(crate) fn count(&self, mut key: GroupKey, permit: &Permit, provider: &Provider) {
-        let mut groups = self.lock();
+        let mut groups = lock(&self.0);
         if groups.len() >= GROUPS_MAX && !groups.contains_key(&key) {
             key.2 = None;
         }
@@ -74,7 +75,7 @@ impl ReadGroups {
     /// Returns the groups that are due at `due_by`. Forgets the due ones that have had no reads since
     /// their last record.
     fn due(&self, due_by: UnixMs) -> Vec<GroupKey> {
-        let mut groups = self.lock();
+        let mut groups = lock(&self.0);
         groups.retain(|_, group| group.due > due_by || group.reads.count > 0);
         let due = groups.iter().filter(|(_, group)| group.due <= due_by);
         due.map(|(key, _)| key.clone()).collect()
@@ -82,7 +83,7 @@ impl ReadGroups {
 
     /// The reads of these groups so far.
     fn reads(&self, keys: &[GroupKey]) -> (Vec<GroupKey>, Vec<(Origin, ClientReads)>) {
-        let groups = self.lock();
+        let groups = lock(&self.0);
         keys.iter()
             .filter_map(|key| groups.get_key_value(key))
             .map(|(key, group)| (key.clone(), (group.by.clone(), group.reads.clone())))
@@ -92,17 +93,13 @@ impl ReadGroups {
     /// Subtracts the reads that were recorded. Those that arrived during the write stay for the
     /// next record.
     fn written(&self, counts: impl Iterator<Item = (GroupKey, u64)>, now: UnixMs) {
-        let mut groups = self.lock();
+        let mut groups = lock(&self.0);
         for (key, count) in counts {
             if let Some(group) = groups.get_mut(&key) {
                 group.reads.count = group.reads.count.saturating_sub(count);
                 group.due = now + RECORD_INTERVAL;
             }
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, HashMap<GroupKey, Group>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

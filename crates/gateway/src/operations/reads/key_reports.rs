@@ -14,6 +14,7 @@ use evermint_core::profile::catalog::CatalogEntry;
 use evermint_core::refused_key::{self, KeyOutcome};
 use evermint_core::suggest;
 use evermint_core::time::Stamp;
+use evermint_runtime::lock;
 
 use crate::auth::caller::Permit;
 use crate::login_advice::advice_for_programs;
@@ -115,7 +116,7 @@ impl Operations {
 
         // Concurrent readers on this replica share one proposal.
         let id = credential.id.clone();
-        if self.demands().insert(id.clone()) {
+        if lock(&self.demands).insert(id.clone()) {
             let command = Command::ReportKey(ReportKey {
                 credential: id.clone(),
                 generation: credential.generation,
@@ -127,7 +128,7 @@ impl Operations {
                 if let Err(error) = operations.propose(&permit, command).await {
                     tracing::debug!(%error, "cannot record the report about a key");
                 }
-                operations.demands().remove(&id);
+                lock(&operations.demands).remove(&id);
             });
         }
         Some(reported)

@@ -4,11 +4,12 @@
 //! because a duplicate does less harm than a missing record.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use evermint_core::audit::Origin;
 use evermint_core::command::{Command, RecordLateRead};
+use evermint_runtime::lock;
 
 use crate::operations::Operations;
 
@@ -48,7 +49,7 @@ impl OperatorRead {
 
 impl UnrecordedReads {
     fn add(&self, read: OperatorRead) {
-        let mut waiting = self.lock();
+        let mut waiting = lock(&self.0);
         if waiting.len() < WAITING_MAX {
             read.log("the record will be written later");
             waiting.push_back(Arc::new(read));
@@ -58,17 +59,13 @@ impl UnrecordedReads {
     }
 
     fn oldest(&self) -> Option<Arc<OperatorRead>> {
-        self.lock().front().cloned()
+        lock(&self.0).front().cloned()
     }
 
     /// Removes `read` if it is still the oldest. The last attempt at a shutdown can overlap with a
     /// retry, which may have removed it already.
     fn remove(&self, read: &Arc<OperatorRead>) {
-        self.lock().pop_front_if(|oldest| Arc::ptr_eq(oldest, read));
-    }
-
-    fn lock(&self) -> MutexGuard<'_, VecDeque<Arc<OperatorRead>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0).pop_front_if(|oldest| Arc::ptr_eq(oldest, read));
     }
 }
 

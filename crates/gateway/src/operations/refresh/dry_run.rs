@@ -22,7 +22,6 @@ use tokio::time::Instant;
 use uuid::Uuid;
 
 use crate::error::{self, Error};
-use crate::names;
 use crate::operations::Operations;
 
 /// Default time limit.
@@ -146,7 +145,7 @@ impl Operations {
             );
         }
         let outcomes: Vec<_> = run.0.steps.iter().map(|s| (&s.name, s.outcome())).collect();
-        tracing::info!({ names::CREDENTIAL } = %credential.id, ?outcomes, "dry run");
+        tracing::info!(credential = %credential.id, ?outcomes, "dry run");
         Ok(run.0)
     }
 

@@ -16,6 +16,7 @@ use evermint_proto::v1;
 use crate::operations::Operations;
 use crate::operations::destinations::{destination_change, new_credentials, shorten};
 use crate::operations::plan::diff::stopped_route;
+use crate::operations::route_plan::missing_key;
 
 impl Operations {
     /// What these operations have changed in their [preview](Self::on_preview) of `before`.
@@ -157,12 +158,10 @@ fn tested_config(credential: &Credential, start: Position) -> Option<&RefreshCon
 
 /// Why the calls of a route fail, if they do.
 fn problem(route: &Route, provider: &Provider, view: &ProviderDestinations<'_>) -> Option<String> {
-    let Some(token) = route.token(provider) else {
+    if route.token(provider).is_none() {
         return Some(format!("provider {} has no credential", provider.name));
-    };
-    let headers = route.upstream.headers.values();
-    let mut keys = std::iter::once(token).chain(headers.flat_map(|header| &header.credential));
-    if let Some(key) = keys.find(|key| !provider.credentials.contains(key)) {
+    }
+    if let Some(key) = missing_key(route, provider) {
         return Some(format!(
             "it uses {key}, which provider {} lacks; set it again with another credential",
             provider.name

@@ -127,17 +127,10 @@ impl SetRecorder {
                     _ => None,
                 });
                 let assigned = object.map(|object| Command::AssignSet(AssignSet { object, set }));
-                plan.edits = plan
-                    .edits
-                    .into_iter()
-                    .map(|edit| self.mark(edit))
-                    .chain(assigned)
-                    .collect();
-                plan.routes = plan
-                    .routes
-                    .into_iter()
-                    .map(|route| self.mark(route))
-                    .collect();
+                for commands in [&mut plan.edits, &mut plan.routes] {
+                    *commands = commands.drain(..).map(|c| self.mark(c)).collect();
+                }
+                plan.edits.extend(assigned);
                 Command::ApplyPlan(plan)
             }
             command if CreateForSet::takes(&command) => {

@@ -4,7 +4,7 @@
 //! several operations can be collected into one atomic plan.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -15,6 +15,7 @@ use evermint_core::id::{Position, ReplicaId, RequestId, SessionId};
 use evermint_core::port::{ProposeError, Proposer, StateUpdate, StateView};
 use evermint_core::state::State;
 use evermint_core::time::UnixMs;
+use evermint_runtime::lock;
 use futures::stream::{self, BoxStream, StreamExt as _};
 use uuid::Uuid;
 
@@ -55,12 +56,10 @@ impl Operations {
 
     /// The plan that does what these operations have done to their copy.
     pub(crate) fn recorded(&self) -> ApplyPlan {
-        let edits = self.copy.iter().flat_map(|copy| {
-            copy.accepted
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .clone()
-        });
+        let edits = self
+            .copy
+            .iter()
+            .flat_map(|copy| lock(&copy.accepted).clone());
         ApplyPlan {
             edits: edits.collect(),
             ..ApplyPlan::default()
@@ -124,7 +123,7 @@ impl Proposer for StateCopy {
             by,
             command,
         };
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = lock(&self.state);
         let (mut answer, _) = apply(Arc::make_mut(&mut state), &proposal, self.now());
 
         // The real run waits for the end of a mint, which never comes here.
@@ -133,10 +132,7 @@ impl Proposer for StateCopy {
             self.has_skipped.store(true, Ordering::Relaxed);
         }
         if answer.outcome.is_ok() {
-            self.accepted
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .push(proposal.command);
+            lock(&self.accepted).push(proposal.command);
         }
         Ok(answer)
     }
@@ -145,7 +141,7 @@ impl Proposer for StateCopy {
 #[async_trait]
 impl StateView for StateCopy {
     fn state(&self) -> Arc<State> {
-        Arc::clone(&self.state.lock().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&lock(&self.state))
     }
 
     fn changes(&self) -> BoxStream<'static, StateUpdate> {

@@ -22,12 +22,13 @@ mod route;
 pub(crate) mod trust;
 
 use std::pin::pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use evermint_core::cause::{find_cause, root_cause};
 use evermint_core::mint::MintDeadline;
 use evermint_core::proxy::{Proxies, Proxy};
+use evermint_runtime::lock;
 use reqwest::redirect::Policy;
 use tokio::time::timeout;
 
@@ -41,7 +42,8 @@ use crate::http::deadline::{
     DeadlineBody, NotWritten, ResponseDeadline, RevokeOnDrop, SendRight, within_deadline,
 };
 use crate::http::endpoint::{CheckedEndpoint, EndpointRules};
-use crate::http::resolver::{CheckedResolver, PreparedAddresses};
+use crate::http::resolver::{CheckedResolver, PREPARED, PreparedAddresses};
+use crate::limits::issuer_limiter::Outcome;
 use crate::limits::issuer_limiter::{IssuerLimiter, IssuerLimiters, IssuerPermit};
 
 /// Before a connection is closed, time to read a response that has arrived while the process was
@@ -134,7 +136,7 @@ impl Transport {
     /// and has been given one.
     pub(crate) fn explanation(&self) -> Option<String> {
         let kept = self.explanation.as_ref()?;
-        kept.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        lock(kept).clone()
     }
 
     /// The limiter of an endpoint's issuer; `None` if the endpoint is not allowed.
@@ -186,7 +188,7 @@ impl Transport {
         // When a request is only to be explained, keep the description of the first one, and send
         // nothing.
         if let Some(kept) = &self.explanation {
-            let mut kept = kept.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut kept = lock(kept);
             kept.get_or_insert_with(|| explain::describe(&request));
             return Err(unsent("the request was only described".to_owned()));
         }
@@ -214,7 +216,7 @@ impl Transport {
         // is written, or dropping `revoke` takes it away, for example if the caller is cancelled.
         let right = Arc::new(SendRight::default());
         let revoke = RevokeOnDrop(Arc::clone(&right));
-        let mut exchange = pin!(PreparedAddresses::scope(
+        let mut exchange = pin!(PREPARED.scope(
             route.addresses,
             exchange(route.client, endpoint, request, deadline, &right)
         ));
@@ -228,7 +230,7 @@ impl Transport {
         }
         if outcome.is_none() && right.is_taken() {
             // The issuer has failed to respond in time, and the slot is needed by other mints.
-            permit.failed();
+            permit.report(Outcome::Failed);
 
             let late = ResponseDeadline(|| deadline.remaining_for_late_response());
             let outcome = match within_deadline(&late, exchange.as_mut()).await {
@@ -255,16 +257,17 @@ impl Transport {
         // issuer, so its permit is only dropped.
         match outcome {
             Some(Ok(answer)) => {
-                answer.report_to(permit);
+                let outcome = answer.outcome(permit.risks_grant());
+                permit.report(outcome);
                 Ok(answer)
             }
             Some(Err(error)) => match find_cause::<NotWritten>(&error) {
                 Some(why) => Err(unsent(why.to_string())),
                 None => {
-                    match delivery {
-                        Delivery::Unsent => permit.failed_to_connect(),
-                        Delivery::MaybeSent => permit.failed(),
-                    }
+                    permit.report(match delivery {
+                        Delivery::Unsent => Outcome::Unreachable,
+                        Delivery::MaybeSent => Outcome::Failed,
+                    });
                     Err(describe(&issuer, &error, delivery))
                 }
             },
@@ -272,7 +275,7 @@ impl Transport {
                 "the deadline passed before the request was written to {issuer}"
             ))),
             None => {
-                permit.failed();
+                permit.report(Outcome::Failed);
                 Err(no_response(&issuer))
             }
         }

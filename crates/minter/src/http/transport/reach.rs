@@ -6,7 +6,8 @@ use http::StatusCode;
 use super::Transport;
 use super::no_answer::{Delivery, NoAnswer, describe, unsent, unsent_by_limit};
 use crate::http::deadline::within_deadline;
-use crate::http::resolver::PreparedAddresses;
+use crate::http::resolver::PREPARED;
+use crate::limits::issuer_limiter::Outcome;
 
 impl Transport {
     /// Sends a HEAD request to a token endpoint. Any status is a success, because token endpoints
@@ -38,17 +39,16 @@ impl Transport {
         let issuer = route.name;
 
         let request = async { route.client.head(endpoint.url).send().await };
-        let response =
-            within_deadline(deadline, PreparedAddresses::scope(route.addresses, request)).await;
+        let response = within_deadline(deadline, PREPARED.scope(route.addresses, request)).await;
         match response {
             // Drop the permit without a result: this says nothing about token requests.
             Some(Ok(answer)) => Ok((issuer, answer.status())),
             Some(Err(error)) => {
-                permit.failed();
+                permit.report(Outcome::Failed);
                 Err(describe(&issuer, &error, Delivery::Unsent))
             }
             None => {
-                permit.failed();
+                permit.report(Outcome::Failed);
                 Err(late())
             }
         }

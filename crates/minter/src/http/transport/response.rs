@@ -14,7 +14,7 @@ use serde_json::Value;
 use zeroize::Zeroizing;
 
 use crate::http::form::append;
-use crate::limits::issuer_limiter::IssuerPermit;
+use crate::limits::issuer_limiter::Outcome;
 use crate::oauth::lifetime;
 
 /// Maximum size of a response body in bytes.
@@ -60,16 +60,17 @@ impl IssuerResponse {
         lifetime::from_field(&Value::from(reset), self.now())
     }
 
-    /// Tells the circuit breakers what this response shows about the issuer.
-    pub(super) fn report_to(&self, permit: IssuerPermit) {
+    /// What this response shows about the issuer. `risks_grant` says whether the request's grant
+    /// can be lost with it.
+    pub(super) fn outcome(&self, risks_grant: bool) -> Outcome {
         let body = self.body.as_ref().map_or(&[][..], |body| body.as_slice());
 
         match self.status.as_u16() {
-            200..=299 if permit.risks_grant() && is_garbled(body) => permit.failed(),
-            200..=299 if !has_only_error(body) => permit.succeeded(),
-            429 => permit.throttled(),
-            500..=599 => permit.failed(),
-            _ => permit.refused(),
+            200..=299 if risks_grant && is_garbled(body) => Outcome::Failed,
+            200..=299 if !has_only_error(body) => Outcome::Succeeded,
+            429 => Outcome::Throttled,
+            500..=599 => Outcome::Failed,
+            _ => Outcome::Refused,
         }
     }
 

@@ -12,6 +12,7 @@ use super::no_answer::{NoAnswer, unsent};
 use crate::http::endpoint::CheckedEndpoint;
 use crate::http::resolver::NoAddress;
 use crate::limits::issuer_limiter::IssuerPermit;
+use crate::limits::issuer_limiter::Outcome;
 
 /// Time for the lookup of an issuer behind a proxy: such networks often know only their own names.
 const BEHIND_PROXY_TIMEOUT: Duration = Duration::from_secs(1);
@@ -77,7 +78,7 @@ impl Transport {
             Err(NoAddress::Refused(refused)) => refused.to_string(),
             Err(NoAddress::Lookup(error)) => format!("cannot reach {name}: {error}"),
         };
-        permit.failed_to_connect();
+        permit.report(Outcome::Unreachable);
         Err(unsent(cause))
     }
 }

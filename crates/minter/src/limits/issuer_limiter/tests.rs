@@ -76,7 +76,7 @@ async fn no_more_than_the_limit_run_at_once_and_all_get_their_turn() {
         most.fetch_max(now, Ordering::SeqCst);
         sleep(Duration::from_secs(1)).await;
         running.fetch_sub(1, Ordering::SeqCst);
-        pass.succeeded();
+        pass.report(Outcome::Succeeded);
     }))
     .await;
     assert_eq!(most.load(Ordering::SeqCst), 3);
@@ -92,7 +92,7 @@ async fn a_request_during_a_probe_is_admitted_only_if_the_probe_succeeds() {
             .enter(None, LONG_WAIT)
             .await
             .unwrap()
-            .failed();
+            .report(Outcome::Failed);
         limiters.for_issuer("a").expedite(None);
         let probe = limiters
             .for_issuer("a")
@@ -103,9 +103,9 @@ async fn a_request_during_a_probe_is_admitted_only_if_the_probe_succeeds() {
         let second = tokio::spawn(limiters.for_issuer("a").enter(None, LONG_WAIT));
         sleep(Duration::from_millis(300)).await;
         if has_recovered {
-            probe.succeeded();
+            probe.report(Outcome::Succeeded);
         } else {
-            probe.failed();
+            probe.report(Outcome::Failed);
         }
 
         assert_eq!(second.await.unwrap().is_ok(), has_recovered);
@@ -130,7 +130,7 @@ async fn queued_mints_sleep_until_the_breaker_opens() {
         .enter(None, LONG_WAIT)
         .await
         .unwrap()
-        .failed();
+        .report(Outcome::Failed);
     sleep(Duration::from_secs(60)).await;
     assert_eq!(polls.load(Ordering::SeqCst), waiting.len());
     assert!(!waiting.iter().any(|task| task.is_finished()));
@@ -140,7 +140,7 @@ async fn queued_mints_sleep_until_the_breaker_opens() {
         .enter(None, LONG_WAIT)
         .await
         .unwrap()
-        .failed();
+        .report(Outcome::Failed);
     sleep(Duration::from_millis(1)).await;
     assert!(waiting.iter().all(|task| task.is_finished()));
 }
@@ -175,7 +175,7 @@ async fn requests_keep_the_rate_after_a_burst() {
             .enter(None, LONG_WAIT)
             .await
             .unwrap()
-            .succeeded();
+            .report(Outcome::Succeeded);
     }
     // Ten requests at once, then ten per second.
     assert_eq!(began.elapsed().as_millis() / 100, 20);
@@ -223,7 +223,7 @@ async fn admissions(limiter: Arc<IssuerLimiter>, count: usize, began: Instant) -
         Arc::clone(&limiter)
             .admit(requester("a", 0), scheduled(0))
             .await
-            .succeeded();
+            .report(Outcome::Succeeded);
         times.push(began.elapsed().as_millis());
     }
     times
@@ -265,7 +265,7 @@ async fn a_slot_beyond_the_tickets_end_is_not_waited_for() {
         .enter(None, LONG_WAIT)
         .await
         .unwrap()
-        .succeeded();
+        .report(Outcome::Succeeded);
     let began = Instant::now();
     let shut = limiters
         .for_issuer("a")
@@ -305,7 +305,7 @@ async fn an_issuer_that_is_down_is_left_alone_and_then_probed() {
             .enter(None, LONG_WAIT)
             .await
             .unwrap()
-            .failed();
+            .report(Outcome::Failed);
     }
     let shut = limiters
         .for_issuer("a")
@@ -332,7 +332,7 @@ async fn an_issuer_that_is_down_is_left_alone_and_then_probed() {
         .enter(None, LONG_WAIT)
         .await
         .unwrap()
-        .succeeded();
+        .report(Outcome::Succeeded);
     limiters
         .for_issuer("a")
         .enter(None, LONG_WAIT)
@@ -348,7 +348,7 @@ async fn one_mint_tests_an_issuer_that_is_down_and_the_others_follow_when_it_is_
         .enter(None, LONG_WAIT)
         .await
         .unwrap()
-        .failed();
+        .report(Outcome::Failed);
     let tests = AtomicUsize::new(0);
     let began = Instant::now();
     join_all((0..100).map(|n| {
@@ -357,10 +357,10 @@ async fn one_mint_tests_an_issuer_that_is_down_and_the_others_follow_when_it_is_
             let permit = limiter.admit(requester("a", 0), scheduled(100 - n)).await;
             // The issuer is back after a minute.
             if began.elapsed() > Duration::from_secs(60) {
-                return permit.succeeded();
+                return permit.report(Outcome::Succeeded);
             }
             tests.fetch_add(1, Ordering::SeqCst);
-            permit.failed();
+            permit.report(Outcome::Failed);
         }
     }))
     .await;
@@ -405,11 +405,11 @@ async fn quiet_issuers_are_forgotten_and_those_that_are_down_are_not() {
         .enter(None, LONG_WAIT)
         .await
         .unwrap()
-        .failed();
+        .report(Outcome::Failed);
     for n in 0..2 * ISSUERS_MAX {
         limiters.for_issuer(&format!("host-{n}"));
     }
-    assert!(locked(&limiters.known).limiters.len() <= ISSUERS_MAX);
+    assert!(lock(&limiters.known).limiters.len() <= ISSUERS_MAX);
     assert!(
         limiters
             .for_issuer("down")
@@ -424,9 +424,9 @@ async fn only_failures_in_a_row_open_a_breaker() {
     let limiters = limiters(|c| c.breaker_failures = 3);
     let enter = async || limiters.for_issuer("a").enter(None, LONG_WAIT).await;
     for _ in 0..5 {
-        enter().await.unwrap().failed();
-        enter().await.unwrap().failed();
-        enter().await.unwrap().succeeded();
+        enter().await.unwrap().report(Outcome::Failed);
+        enter().await.unwrap().report(Outcome::Failed);
+        enter().await.unwrap().report(Outcome::Succeeded);
     }
     assert!(
         limiters
@@ -435,7 +435,7 @@ async fn only_failures_in_a_row_open_a_breaker() {
     );
 
     for _ in 0..3 {
-        enter().await.unwrap().failed();
+        enter().await.unwrap().report(Outcome::Failed);
     }
     let shut = enter().await.unwrap_err();
     assert_eq!((shut.reason, shut.wait), FIRST_PAUSE);
@@ -458,7 +458,7 @@ fn keep_failing(
                     .await;
                 requests.fetch_add(1, Ordering::SeqCst);
                 sleep(latency).await;
-                permit.failed();
+                permit.report(Outcome::Failed);
 
                 requester.is_suspect = true;
                 sleep(Duration::from_secs(1)).await;
@@ -477,7 +477,7 @@ async fn longest_wait(limiter: &Arc<IssuerLimiter>, healthy: Requester) -> Durat
         Arc::clone(limiter)
             .admit(healthy.clone(), scheduled(1))
             .await
-            .succeeded();
+            .report(Outcome::Succeeded);
         longest = longest.max(began.elapsed());
     }
     longest
@@ -593,7 +593,7 @@ async fn one_app_uses_all_unreserved_slots_in_the_order_of_urgency() {
             let permit = admission.await;
             assert_eq!(began.elapsed().as_secs(), number / 14);
             sleep(Duration::from_secs(1)).await;
-            permit.succeeded();
+            permit.report(Outcome::Succeeded);
         }
     });
     join_all(mints).await;

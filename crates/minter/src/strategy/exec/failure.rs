@@ -123,8 +123,7 @@ impl CommandFailure<'_> {
     pub(super) fn other_account(&self, expected: &str) -> Failure {
         let problem = format!("printed a token that does not belong to {expected}");
         let login = CloudTool::run_by(self.line)
-            .map(|tool| format!(" with `{}`", tool.login_command(self.line, "")))
-            .unwrap_or_default();
+            .map_or_default(|tool| format!(" with `{}`", tool.login_command(self.line, "")));
         let remedy = format!(
             "log in as {expected}{login}, or switch to the new account with \
              `evermint provider update NAME --from-existing`"

@@ -2,11 +2,9 @@
 //! sandbox.
 
 use std::pin::Pin;
-use std::time::Duration;
 
 use evermint_core::credential::EarlyMintRefusal;
 use evermint_core::id::{Generation, Position};
-use evermint_core::time::millis;
 use evermint_proto::v1;
 use evermint_proto::v1::encoded;
 use evermint_proto::v1::encoded::bundles_server::Bundles;
@@ -17,7 +15,7 @@ use tonic::{Request, Response, Status};
 use super::{Services, named, split_request};
 use crate::auth::caller::{Call, Caller};
 use crate::error::Error;
-use crate::operations::reads::bundles::{BundleRequest, BundleUpdate, SandboxName, TokenReport};
+use crate::operations::reads::bundles::{SandboxName, TokenReport};
 use crate::validate::RequestValidator;
 
 #[tonic::async_trait]
@@ -28,23 +26,10 @@ impl Bundles for Services {
     ) -> Result<Response<encoded::GetBundleResponse>, Status> {
         let (call, request) = split_request(request)?;
         let sandbox = sandbox(&call, &request.sandbox, &request.workspace)?;
-        let wanted = BundleRequest {
-            consistent: request.consistent,
-            min_position: Position(request.min_generation),
-            min_ttl: Duration::from_millis(request.min_ttl_ms),
-        };
         let read = self
             .operations
-            .read_bundle(&call, sandbox.as_ref(), wanted)
-            .await?;
-
-        Ok(Response::new(encoded::GetBundleResponse {
-            bundle: Some(read.bundle.bytes.clone()),
-            staleness_ms: millis(read.staleness),
-            server_time_ms: read.now.0,
-            expiring: read.expiring,
-            no_leader: self.operations.replica.lacks_leader(),
-        }))
+            .read_bundle(&call, sandbox.as_ref(), &request);
+        Ok(Response::new(read.await?))
     }
 
     async fn report_token(
@@ -103,12 +88,8 @@ impl Bundles for Services {
             .await?;
 
         // The stream ends after its first error.
-        let stream = futures::stream::unfold(Some(watch), |watch| async {
-            let mut watch = watch?;
-            match watch.next().await {
-                Ok(update) => Some((Ok(encode_update(&update)), Some(watch))),
-                Err(error) => Some((Err(error.into()), None)),
-            }
+        let stream = futures::stream::try_unfold(watch, |mut watch| async {
+            Ok(Some((watch.next().await?, watch)))
         });
         Ok(Response::new(Box::pin(stream)))
     }
@@ -117,17 +98,6 @@ impl Bundles for Services {
 /// The messages to a watcher.
 pub(crate) type BundleStream =
     Pin<Box<dyn Stream<Item = Result<encoded::WatchBundleResponse, Status>> + Send>>;
-
-fn encode_update(update: &BundleUpdate) -> encoded::WatchBundleResponse {
-    encoded::WatchBundleResponse {
-        bundle: update.bundle.as_ref().map(|bundle| bundle.bytes.clone()),
-        staleness_ms: millis(update.staleness),
-        server_time_ms: update.now.0,
-        generation: update.position.0,
-        no_leader: update.lacks_leader,
-        overloaded: update.is_overloaded,
-    }
-}
 
 /// Decodes the name or id of a sandbox. If a sandbox omits it, it means itself.
 pub(super) fn sandbox(

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use evermint_core::command::{
     AttachProvider, Command, ConfigureRefresh, CreateProvider, CreateSandbox, DeleteSandbox,

@@ -66,17 +66,15 @@ impl Operations {
     ) -> Result<v1::ListConnectionsResponse, Error> {
         let mut fields = RequestValidator::default();
         let connector = decode::connector(&mut fields, &request.workspace, &request.connector);
-        let after = decode::page_token(&mut fields, &request.page_token);
+        let after = fields.page_token(&request.page_token, decode::page_token);
         let connector = fields.finish(|| connector)?;
 
         let (_, connector) = self
             .permitted_connector(call, &connector, Role::Reader)
             .await?;
         let state = self.state();
-        let (page, now) = (
-            PageRequest::new(after, request.page_size),
-            self.replica.now(),
-        );
+        let page = PageRequest::new(after, request.page_size);
+        let now = self.replica.now();
         let (after, prefix) = (page.after.as_ref(), request.user_prefix.as_str());
         let from = after.map_or(prefix, |after| prefix.max(after.as_str()));
 

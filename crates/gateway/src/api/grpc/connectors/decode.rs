@@ -147,14 +147,10 @@ pub(super) fn ttl(fields: &mut RequestValidator, ms: u64) -> Option<Duration> {
     ttl
 }
 
-/// Decodes the last user of the previous page; an empty token means the first page.
-pub(super) fn page_token(fields: &mut RequestValidator, token: &str) -> Option<UserId> {
-    let decoded = URL_SAFE_NO_PAD.decode(token).ok();
-    let user = decoded.and_then(|bytes| String::from_utf8(bytes).ok()?.parse().ok());
-    if user.is_none() && !token.is_empty() {
-        fields.problem("page_token", "is not a valid page token for this list");
-    }
-    user
+/// Decodes the last user of the previous page.
+pub(super) fn page_token(token: &str) -> Option<UserId> {
+    let decoded = URL_SAFE_NO_PAD.decode(token).ok()?;
+    String::from_utf8(decoded).ok()?.parse().ok()
 }
 
 /// Decodes the grant at index `i` of an import.

@@ -1,7 +1,5 @@
 //! Encodes connectors and their users' connections as messages of `evermint.v1`.
 
-use std::sync::Arc;
-
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use evermint_core::connector::UserId;
@@ -30,14 +28,6 @@ struct Login {
 }
 
 impl Operations {
-    /// Encodes connectors with the counts of their connections.
-    pub(super) fn connectors(&self, state: &State, all: &[Arc<Provider>]) -> Vec<v1::Connector> {
-        let encode = self.connector_encoder(state);
-        all.iter()
-            .filter_map(|connector| encode(connector))
-            .collect()
-    }
-
     /// Returns a function that encodes any connector of `state`, and counts their problems only once.
     pub(super) fn connector_encoder(
         &self,
@@ -109,10 +99,7 @@ impl Operations {
                 cause: health.cause.clone(),
                 remedy: remedy(provider, problem.refresh),
                 users: problem.users,
-                example_user: example
-                    .and_then(|c| c.user())
-                    .map(ToString::to_string)
-                    .unwrap_or_default(),
+                example_user: encode::text(example.and_then(|c| c.user())),
                 stopped_by_restore: problem.refresh.is_restored(),
                 serious: counts.is_serious(problem),
             }
@@ -252,8 +239,7 @@ fn cause(refresh: &Refresh, date: CalendarMs) -> String {
 }
 
 pub(super) fn page_token(last: Option<&UserId>) -> String {
-    last.map(|user| URL_SAFE_NO_PAD.encode(user.as_str()))
-        .unwrap_or_default()
+    last.map_or_default(|user| URL_SAFE_NO_PAD.encode(user.as_str()))
 }
 
 /// The cause of a connector's rejected change, unless a later one has been applied.

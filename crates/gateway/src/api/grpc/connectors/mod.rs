@@ -26,7 +26,7 @@ use crate::operations::connectors::links::LinkRequest;
 use crate::operations::connectors::{connector_named, is_used, settings_of};
 use crate::operations::login::address::{web_address, without_query};
 use crate::operations::objects::missing;
-use crate::operations::page::{List, by_age};
+use crate::operations::page::by_age;
 use crate::operations::plan::change::{ProviderChange, Subject};
 use crate::validate::RequestValidator;
 
@@ -37,16 +37,11 @@ impl Operations {
         request: v1::CreateConnectorRequest,
     ) -> Result<v1::CreateConnectorResponse, Error> {
         let (subject, change) = settings::new_connector(request)?;
-        let v1::UpdateConnectorResponse {
-            connector,
-            position,
-            warnings,
-            ..
-        } = self.change_connector(call, &subject, change).await?;
+        let changed = self.change_connector(call, &subject, change).await?;
         Ok(v1::CreateConnectorResponse {
-            connector,
-            position,
-            warnings,
+            connector: changed.connector,
+            position: changed.position,
+            warnings: changed.warnings,
         })
     }
 
@@ -66,7 +61,7 @@ impl Operations {
         let connector =
             connector.ok_or_else(|| missing(&state, Kind::Connector, &workspace, &name))?;
         Ok(v1::GetConnectorResponse {
-            connector: self.connectors(&state, &[connector]).pop(),
+            connector: self.connector_encoder(&state)(&connector),
             position: state.meta.position.0,
         })
     }
@@ -85,10 +80,10 @@ impl Operations {
         let connectors = state.connectors();
         let connectors = connectors.filter(|p| workspace.iter().all(|w| *w == p.workspace));
         let connectors = connectors.map(|p| ((p.created_at.0, p.id.0), Arc::clone(p)));
-        let (items, next) = by_age(connectors, page);
-        let list = List { items, next, state };
+        let listed = by_age(connectors, page);
+
         let (connectors, next_page_token) =
-            page::fill_by_age(&list, self.connector_encoder(&list.state));
+            page::fill_by_age(listed, self.connector_encoder(&state));
         Ok(v1::ListConnectorsResponse {
             connectors,
             next_page_token,
@@ -242,22 +237,12 @@ impl Operations {
         subject: &Subject,
         change: ProviderChange,
     ) -> Result<v1::UpdateConnectorResponse, Error> {
-        let written = self
-            .change(
-                call,
-                subject,
-                change,
-                Verification::new(Probe::Never, Wait::Always),
-            )
-            .await?;
-        let stored = written
-            .state
-            .providers
-            .get(&written.result.provider.id)
-            .cloned();
+        let verification = Verification::new(Probe::Never, Wait::Always);
+        let written = self.change(call, subject, change, verification).await?;
+        let stored = written.state.providers.get(&written.result.provider.id);
 
         Ok(v1::UpdateConnectorResponse {
-            connector: self.connectors(&written.state, stored.as_slice()).pop(),
+            connector: stored.and_then(|stored| self.connector_encoder(&written.state)(stored)),
             position: written.position.0,
             pending: written.result.is_pending,
             warnings: written.result.changes.warnings,

@@ -48,14 +48,9 @@ pub(crate) fn new_connector(
     };
 
     let new = new_provider(&mut fields, provider);
-    let (subject, change) = fields.finish(|| new)?;
-    Ok((
-        subject,
-        ProviderChange {
-            connector,
-            ..change
-        },
-    ))
+    let (subject, mut change) = fields.finish(|| new)?;
+    change.connector = connector;
+    Ok((subject, change))
 }
 
 pub(super) fn update(

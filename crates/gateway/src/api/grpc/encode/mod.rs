@@ -42,6 +42,11 @@ pub(crate) fn text(value: Option<impl ToString>) -> String {
     value.map(|value| value.to_string()).unwrap_or_default()
 }
 
+/// Each of the values as text.
+pub(crate) fn texts(values: impl IntoIterator<Item: ToString>) -> Vec<String> {
+    values.into_iter().map(|value| value.to_string()).collect()
+}
+
 fn reason(reason: Reason) -> v1::Reason {
     match reason {
         Reason::First => v1::Reason::First,
@@ -130,12 +135,8 @@ fn credential(
             .filter(|name| **name != credential.id.key)
             .map(ToString::to_string)
             .collect(),
-        route_only_destinations: destinations
-            .route_only()
-            .iter()
-            .map(ToString::to_string)
-            .collect(),
-        destinations: destinations.all().iter().map(ToString::to_string).collect(),
+        route_only_destinations: texts(destinations.route_only()),
+        destinations: texts(destinations.all()),
         withheld: !destinations.withheld.is_empty() && destinations.all().is_empty(),
         destination_doubt: servers.doubt_about(&credential.id.key).unwrap_or_default(),
     }
@@ -214,11 +215,7 @@ pub(crate) fn sandbox(
                 .backend
                 .and_then(|id| Some(&state.clients.get(&id)?.name)),
         ),
-        allowed_hosts: sandbox
-            .allowed_hosts
-            .iter()
-            .map(ToString::to_string)
-            .collect(),
+        allowed_hosts: texts(&sandbox.allowed_hosts),
     }
 }
 
@@ -284,8 +281,7 @@ pub(crate) fn refresh(
             .line(),
         ),
         None if health.cause.is_empty() => material_expiry::warning(&deadlines, state.date(now))
-            .map(|(cause, remedy)| (cause, remedy.to_owned()))
-            .unwrap_or_default(),
+            .map_or_default(|(cause, remedy)| (cause, remedy.to_owned())),
         // The stored remedy is part of the replicated state, so it cannot change, and it does not
         // name the provider.
         None if refresh.is_restored() => (
@@ -410,25 +406,22 @@ pub(crate) fn revocation(state: &State, revocation: &Revocation) -> v1::Revocati
             Target::Value(generation) => generation.0,
         },
         asked_at_ms: date(revocation.asked_at),
+        state: RevocationState::Open.into(),
         ..Default::default()
     };
     match &revocation.stage {
         Stage::Open(work) if work.hold() == Some(Hold::SharedAccount) => {
-            encoded.set_state(RevocationState::Open);
             encoded.cause.clone_from(&work.cause);
         }
         Stage::Open(work) if work.hold() == Some(Hold::Replaced) && !encoded.grant => {
-            encoded.set_state(RevocationState::Open);
             "new material has replaced it; the next --revoke includes it"
                 .clone_into(&mut encoded.cause);
         }
         Stage::Open(work) if work.hold() == Some(Hold::Replaced) => {
-            encoded.set_state(RevocationState::Open);
             "a later login has replaced it; the two are revoked together"
                 .clone_into(&mut encoded.cause);
         }
         Stage::Open(work) => {
-            encoded.set_state(RevocationState::Open);
             encoded.tries = work.tries;
             encoded.cause = work.cause.clone();
             encoded.due_at_ms = Some(date(work.next_at()));

@@ -17,6 +17,7 @@ use crate::auth::roles::{Role, RoleTarget};
 use crate::error::Error;
 use crate::operations::Operations;
 use crate::operations::page::PageRequest;
+use crate::operations::route_plan::missing_key;
 use crate::validate::RequestValidator;
 
 /// A page ends at this size in bytes, well below the 4 MiB that gRPC clients accept by default.
@@ -30,8 +31,8 @@ impl Operations {
     ) -> Result<v1::ListRefreshesResponse, Error> {
         let mut fields = RequestValidator::default();
         let workspace = page::workspaces(&mut fields, &request.workspace, request.all_workspaces);
-        let after = decode_page_token(&mut fields, &request.page_token);
-        let (workspace, after) = fields.finish(|| Some((workspace?, after?)))?;
+        let after = fields.page_token(&request.page_token, decode_page_token);
+        let workspace = fields.finish(|| workspace)?;
 
         let is_first_page = after.is_none();
         let page_request = PageRequest::new(after, request.page_size);
@@ -95,18 +96,10 @@ impl Operations {
 fn routes_without_key(state: &State, workspace: Option<&Workspace>) -> Vec<String> {
     const LISTED_MAX: usize = 100;
     let lacks_key = |route: &Route| {
-        state
-            .providers
-            .get(&route.provider)
-            .is_some_and(|provider| {
-                let mut in_headers = route
-                    .upstream
-                    .headers
-                    .values()
-                    .flat_map(|header| &header.credential);
-                let is_missing = |key| !provider.credentials.contains(key);
-                route.token(provider).is_none_or(is_missing) || in_headers.any(is_missing)
-            })
+        let provider = state.providers.get(&route.provider);
+        provider.is_some_and(|provider| {
+            route.token(provider).is_none() || missing_key(route, provider).is_some()
+        })
     };
     state
         .routes
@@ -124,20 +117,11 @@ fn full_name(state: &State, credential: &Credential) -> String {
     format!("{}/{provider}/{}", credential.workspace, credential.id.key)
 }
 
-/// Decodes the last credential of the previous page; an empty token means the first page.
-fn decode_page_token(fields: &mut RequestValidator, token: &str) -> Option<Option<CredentialId>> {
-    if token.is_empty() {
-        return Some(None);
-    }
-
-    let last = token.split_once('.').and_then(|(provider, key)| {
-        Some(CredentialId {
-            provider: ProviderId(u128::from_str_radix(provider, 16).ok()?),
-            key: CredentialKey::or_derived(key).ok()?,
-        })
-    });
-    if last.is_none() {
-        fields.problem("page_token", "is not a valid page token for this list");
-    }
-    last.map(Some)
+/// Decodes the last credential of the previous page.
+fn decode_page_token(token: &str) -> Option<CredentialId> {
+    let (provider, key) = token.split_once('.')?;
+    Some(CredentialId {
+        provider: ProviderId(u128::from_str_radix(provider, 16).ok()?),
+        key: CredentialKey::or_derived(key).ok()?,
+    })
 }

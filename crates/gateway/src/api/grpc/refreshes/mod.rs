@@ -70,14 +70,8 @@ impl Operations {
             problems,
             ..ProviderChange::default()
         };
-        let written = self
-            .change(
-                call,
-                &subject,
-                change,
-                Verification::new(Probe::Never, Wait::ForEdits),
-            )
-            .await?;
+        let verification = Verification::new(Probe::Never, Wait::ForEdits);
+        let written = self.change(call, &subject, change, verification).await?;
 
         Ok(v1::ConfigureRefreshResponse {
             status: self.encode_changed(&written).1.pop(),

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use evermint_core::client::OAuthClient;
 use evermint_core::credential::Credential;
 use evermint_core::destinations::{Draft, PairChange, listed, server_setting};
+use evermint_core::profile::Profile;
 use evermint_core::profile::Scope;
 use evermint_core::profile::catalog::Catalog;
 use evermint_core::provider::{Provider, Route, Sandbox};
@@ -44,14 +45,10 @@ impl Operations {
     ) -> Result<v1::ExportResourcesResponse, Error> {
         let mut fields = RequestValidator::default();
         let workspace = paging::workspaces(&mut fields, &request.workspace, request.all_workspaces);
-        let after = match request.page_token.split('/').collect::<Vec<_>>()[..] {
-            [""] => None,
-            [workspace, kind, name] => Some((workspace, kind, name)),
-            _ => {
-                fields.problem("page_token", "is not a valid page token for this list");
-                None
-            }
-        };
+        let after = fields.page_token(&request.page_token, |token| {
+            let [workspace, kind, name] = Vec::from_iter(token.split('/')).try_into().ok()?;
+            Some((workspace, kind, name))
+        });
         let workspace = fields.finish(|| workspace)?;
         let state = self.state_to_list(call, workspace.as_ref())?;
         let size = PageRequest::<()>::new(None, request.page_size).size;
@@ -68,9 +65,8 @@ impl Operations {
             }
         }
         let last = resources.last().filter(|_| resources.len() < rest.len());
-        let next_page_token = last
-            .map(|r| format!("{}/{}/{}", r.workspace, r.kind, r.name))
-            .unwrap_or_default();
+        let next_page_token =
+            last.map_or_default(|r| format!("{}/{}/{}", r.workspace, r.kind, r.name));
         Ok(v1::ExportResourcesResponse {
             resources,
             next_page_token,
@@ -254,7 +250,7 @@ fn provider(
     let entry = (operations.catalog()).for_type(state, &provider.workspace, &provider.kind);
     let profile = entry.as_ref().map(|entry| entry.profile());
     for credential in state.credentials_of(provider) {
-        if let Some(refresh) = refresh(operations, state, provider, credential) {
+        if let Some(refresh) = refresh(operations, profile, credential) {
             declared.refreshes.push(refresh);
         } else if let Some(value) = &credential.value {
             let expires_at_ms = value.expires_at.map(|at| state.date(at).0);
@@ -297,34 +293,17 @@ pub(super) fn webhook(webhook: &Webhook) -> v1::CreateWebhookRequest {
 
 fn refresh(
     operations: &Operations,
-    state: &State,
-    provider: &Provider,
+    profile: Option<&Profile>,
     credential: &Credential,
 ) -> Option<v1::ConfigureRefreshRequest> {
-    let found = operations
-        .catalog()
-        .for_type(state, &provider.workspace, &provider.kind);
-    let mut request = stored_request(
-        &*operations.ports.policy,
-        found.as_ref().map(|found| found.profile()),
-        credential,
-    )?;
-    if credential
-        .refresh
-        .as_ref()?
-        .material
-        .contains_key(REFRESH_TOKEN)
-        && !request.kept.contains(USER_FILE)
-    {
+    let mut request = stored_request(&*operations.ports.policy, profile, credential)?;
+    let secrets = &credential.refresh.as_ref()?.material;
+    if secrets.contains_key(REFRESH_TOKEN) && !request.kept.contains(USER_FILE) {
         request.kept.insert(REFRESH_TOKEN.to_owned());
     }
 
     // A default that the profile has gained since must not make the export differ from the cluster.
-    let spec = found.as_ref().and_then(|found| {
-        found
-            .profile()
-            .refresh_spec(Some(&credential.id.key), request.strategy?)
-    });
+    let spec = profile.and_then(|p| p.refresh_spec(Some(&credential.id.key), request.strategy?));
     let ignore_profile_timing =
         spec.is_some_and(|spec| request.timing.or(spec.timing()) != request.timing);
 

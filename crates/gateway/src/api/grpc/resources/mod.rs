@@ -243,9 +243,9 @@ impl Run<'_> {
                 .boxed()
             }),
             route.map(|given| self.route(given).boxed()),
-            sandbox.map(|given| objects::apply(self, given).boxed()),
-            client.map(|given| objects::apply(self, given).boxed()),
-            webhook.map(|given| objects::apply(self, given).boxed()),
+            sandbox.map(|given| objects::apply(self, given.name.clone(), given).boxed()),
+            client.map(|given| objects::apply(self, given.name.clone(), given).boxed()),
+            webhook.map(|given| objects::apply(self, given.name.clone(), given).boxed()),
         ];
         let objects = Vec::from_iter(objects.into_iter().flatten());
 
@@ -407,11 +407,6 @@ fn declared_provider(
     let (subject, mut change) = fields.finish(|| new)?;
 
     change.refreshes.extend(further);
-    Ok((
-        subject,
-        ProviderChange {
-            former_name,
-            ..change
-        },
-    ))
+    change.former_name = former_name;
+    Ok((subject, change))
 }

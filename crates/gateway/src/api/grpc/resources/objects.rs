@@ -26,8 +26,6 @@ use crate::validate::RequestValidator;
 /// A declaration of a sandbox, a client or a webhook.
 #[tonic::async_trait]
 pub(super) trait Declared: Clone + Send + Sync {
-    fn name(&self) -> &str;
-
     /// Finds the stored object with this name, and returns it with its declaration.
     fn stored<'s>(
         state: &'s State,
@@ -67,36 +65,28 @@ impl Run<'_> {
     }
 
     fn stored<'s, D: Declared>(&self, state: &'s State, name: &str) -> Option<(Stored<'s>, D)> {
-        D::stored(
-            state,
-            self.operations.catalog(),
-            self.workspace,
-            &name.parse().ok()?,
-        )
+        let name = name.parse().ok()?;
+        D::stored(state, self.operations.catalog(), self.workspace, &name)
     }
 }
 
 /// Makes the stored object match `declared`, and describes what has changed.
 pub(super) async fn apply<D: Declared>(
     run: Run<'_>,
+    name: String,
     declared: D,
 ) -> Result<v1::ResourceResult, Error> {
     let real = run.operations;
     let mut changes = Diff::default();
     let copy = &real.on_copy();
     let before = copy.replica.latest();
-    let (object, stored) = run.stored::<D>(&before, declared.name()).unzip();
-    let login = declared
-        .clone()
-        .write(
-            stored.as_ref(),
-            &Run {
-                operations: copy,
-                ..run
-            },
-        )
-        .await?;
-    if let Some((_, written)) = run.stored::<D>(&copy.replica.latest(), declared.name()) {
+    let (object, stored) = run.stored::<D>(&before, &name).unzip();
+    let trial = Run {
+        operations: copy,
+        ..run
+    };
+    let login = declared.clone().write(stored.as_ref(), &trial).await?;
+    if let Some((_, written)) = run.stored::<D>(&copy.replica.latest(), &name) {
         if let Some(stored) = &stored {
             changes.compare("", &stored.fields(), &written.fields());
             written.describe(stored, &mut changes);
@@ -138,10 +128,6 @@ fn cannot_change(field: &str, kind: &str) -> Error {
 
 #[tonic::async_trait]
 impl Declared for v1::DeclaredSandbox {
-    fn name(&self) -> &str {
-        &self.name
-    }
-
     fn stored<'s>(
         state: &'s State,
         catalog: &Catalog,
@@ -197,28 +183,24 @@ impl Declared for v1::DeclaredSandbox {
         };
         for new in Vec::from_iter(self.attachments.iter().filter(is_new)) {
             let state = operations.replica.latest();
-            let provider = new
-                .provider
-                .parse()
-                .ok()
-                .and_then(|name| state.provider_named(run.workspace, &name));
-            if let Some((provider, (Stored::Sandbox(sandbox), written))) =
-                provider.zip(run.stored::<Self>(&state, &self.name))
-                && let Some(cause) = operations
-                    .refused_narrowing(sandbox.id, provider.id, run.verification.until)
-                    .await
-            {
+            let name = new.provider.parse().ok();
+            let provider = name.and_then(|name| state.provider_named(run.workspace, &name));
+            let sandbox = run.stored::<Self>(&state, &self.name);
+            let (Some(provider), Some((Stored::Sandbox(sandbox), written))) = (provider, sandbox)
+            else {
+                continue;
+            };
+
+            let until = run.verification.until;
+            let refusal = operations.refused_narrowing(sandbox.id, provider.id, until);
+            if let Some(cause) = refusal.await {
                 if let Some(stored) = stored {
                     stored.clone().write(Some(&written), run).await?;
                 } else {
                     let workspace = run.workspace.to_string();
                     let name = self.name.clone();
-                    run.operations
-                        .delete_sandbox(
-                            run.call,
-                            run.allowed(v1::DeleteSandboxRequest { workspace, name })?,
-                        )
-                        .await?;
+                    let delete = run.allowed(v1::DeleteSandboxRequest { workspace, name })?;
+                    operations.delete_sandbox(run.call, delete).await?;
                 }
                 let message = format!(
                     "the issuer did not narrow the token of {}, so nothing was changed: {cause}",
@@ -227,14 +209,10 @@ impl Declared for v1::DeclaredSandbox {
                 return Err(error::new(Reason::FailedPrecondition, message));
             }
 
-            if let Some((provider, (Stored::Sandbox(sandbox), _))) =
-                provider.zip(run.stored::<Self>(&state, &self.name))
-            {
-                let narrowed = sandbox.attachment(provider.id).narrowed;
-                operations
-                    .check_grant_is_whole(provider, narrowed.as_ref(), run.verification.until)
-                    .await?;
-            }
+            let narrowed = sandbox.attachment(provider.id).narrowed;
+            operations
+                .check_grant_is_whole(provider, narrowed.as_ref(), until)
+                .await?;
         }
         Ok(())
     }
@@ -244,11 +222,10 @@ impl Declared for v1::DeclaredSandbox {
         stored: Option<&Self>,
         run: &Run<'_>,
     ) -> Result<Option<(String, String)>, Error> {
+        let (operations, call) = (run.operations, run.call);
         let workspace = run.workspace.to_string();
         let sandbox = self.name;
-        let mut attached = stored
-            .map(|stored| stored.attachments.clone())
-            .unwrap_or_default();
+        let mut attached = stored.map_or_default(|stored| stored.attachments.clone());
         match stored {
             Some(stored) => {
                 allow::<v1::AttachProviderRequest>(run.call)?;
@@ -275,8 +252,8 @@ impl Declared for v1::DeclaredSandbox {
                     allowed_hosts: self.allowed_hosts,
                     ..Default::default()
                 };
-                run.operations
-                    .create_sandbox(run.call, run.allowed(create)?)
+                operations
+                    .create_sandbox(call, run.allowed(create)?)
                     .await?;
             }
         }
@@ -295,8 +272,8 @@ impl Declared for v1::DeclaredSandbox {
                     provider: old.provider.clone(),
                     expected_version: None,
                 };
-                run.operations
-                    .detach_provider(run.call, run.allowed(detach)?)
+                operations
+                    .detach_provider(call, run.allowed(detach)?)
                     .await?;
             }
         }
@@ -309,9 +286,7 @@ impl Declared for v1::DeclaredSandbox {
                     attachment: Some(attachment),
                     ..Default::default()
                 };
-                run.operations
-                    .set_attachment(run.call, run.allowed(set)?)
-                    .await?;
+                operations.set_attachment(call, run.allowed(set)?).await?;
             }
         }
         Ok(None)
@@ -354,10 +329,6 @@ fn named_credentials(client: &v1::CreateClientRequest) -> Vec<String> {
 
 #[tonic::async_trait]
 impl Declared for v1::CreateClientRequest {
-    fn name(&self) -> &str {
-        &self.name
-    }
-
     fn stored<'s>(
         state: &'s State,
         _: &Catalog,
@@ -401,14 +372,10 @@ impl Declared for v1::CreateClientRequest {
     ) -> Result<Option<(String, String)>, Error> {
         self.workspace = run.workspace.to_string();
         let Some(stored) = stored else {
-            let created = run
-                .operations
-                .create_client(run.call, run.allowed(self)?)
-                .await?;
-            return Ok(Some((
-                created.client.unwrap_or_default().id,
-                created.secret,
-            )));
+            let create = run.allowed(self)?;
+            let created = run.operations.create_client(run.call, create).await?;
+            let id = created.client.unwrap_or_default().id;
+            return Ok(Some((id, created.secret)));
         };
         allow::<v1::UpdateClientRequest>(run.call)?;
         if stored.login != self.login {
@@ -443,19 +410,13 @@ impl Declared for v1::CreateClientRequest {
             expires_at_ms: self.expires_at_ms,
             narrowings: self.narrowings,
         };
-        run.operations
-            .update_client(run.call, run.allowed(update)?)
-            .await?;
+        run.operations.update_client(run.call, update).await?;
         Ok(None)
     }
 }
 
 #[tonic::async_trait]
 impl Declared for v1::CreateWebhookRequest {
-    fn name(&self) -> &str {
-        &self.name
-    }
-
     fn stored<'s>(
         state: &'s State,
         _: &Catalog,
@@ -489,10 +450,8 @@ impl Declared for v1::CreateWebhookRequest {
     ) -> Result<Option<(String, String)>, Error> {
         self.workspace = run.workspace.to_string();
         if stored.is_none() {
-            let created = run
-                .operations
-                .create_webhook(run.call, run.allowed(self)?)
-                .await?;
+            let create = run.allowed(self)?;
+            let created = run.operations.create_webhook(run.call, create).await?;
             return Ok(Some((String::new(), created.secret)));
         }
 

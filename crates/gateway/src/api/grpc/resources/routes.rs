@@ -4,13 +4,14 @@
 //! could pair a key with the server of another one. Their own stage then only reports them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use evermint_core::destinations::Draft;
 use evermint_core::id::{CredentialKey, Name, ProviderId};
 use evermint_core::provider::{Provider, Route};
 use evermint_core::state::State;
 use evermint_proto::v1;
+use evermint_runtime::lock;
 use serde_json::{Value, json};
 
 use super::{Run, allow, export, failed, result};
@@ -68,12 +69,12 @@ impl DeclaredRoutes {
     }
 
     fn decide(&self, route: &str, fate: Fate) {
-        let mut fates = self.fates.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut fates = lock(&self.fates);
         fates.insert(route_name(route).to_owned(), fate);
     }
 
     fn fate(&self, route: &str) -> Option<Fate> {
-        let fates = self.fates.lock().unwrap_or_else(PoisonError::into_inner);
+        let fates = lock(&self.fates);
         fates.get(route_name(route)).cloned()
     }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use evermint_proto::reason::Reason;
 use evermint_proto::v1;
+use evermint_runtime::lock;
 use evermint_seal::report_key;
 use prost::Message as _;
 
@@ -14,7 +15,6 @@ use crate::auth::roles::Role;
 use crate::error::{self, Error};
 use crate::operations::Operations;
 use crate::operations::sandboxes::calls::history::{CALLS_MAX, CallHistory};
-use crate::operations::sandboxes::calls::records::lock;
 use crate::operations::sandboxes::ownership::not_its_own;
 use crate::validate::RequestValidator;
 

@@ -30,7 +30,7 @@ use crate::auth::roles::{Role, RoleTarget};
 use crate::error::{self, Error};
 use crate::operations::Operations;
 use crate::operations::objects::Object as _;
-use crate::operations::page::{List, by_age, of_sorted};
+use crate::operations::page::{by_age, of_sorted};
 use crate::operations::sandboxes::Attachment;
 use crate::operations::sandboxes::ownership::{check_may_use, check_owner};
 use crate::ports::ProgramSetting;
@@ -157,7 +157,7 @@ impl Operations {
 
         let state = self.state();
         let with_age = |sandbox: &Arc<Sandbox>| (sandbox.age(), Arc::clone(sandbox));
-        let (items, next) = if let Some(user) = &request.user {
+        let listed = if let Some(user) = &request.user {
             let user = user.parse::<UserId>().ok();
             let sandboxes = user.iter().flat_map(|user| state.sandboxes_of(user));
             let sandboxes = sandboxes.filter(|sandbox| group.contains(sandbox));
@@ -166,9 +166,9 @@ impl Operations {
             let after = page.after.map(|(at, id)| (CalendarMs(at), SandboxId(id)));
             of_sorted(state.sandboxes_by_age(group, after).map(with_age), page)
         };
-        let list = List { items, next, state };
+
         let (sandboxes, next_page_token) =
-            page::fill_by_age(&list, |s| Some(self.encode_sandbox(&list.state, s)));
+            page::fill_by_age(listed, |s| Some(self.encode_sandbox(&state, s)));
         Ok(v1::ListSandboxesResponse {
             sandboxes,
             next_page_token,

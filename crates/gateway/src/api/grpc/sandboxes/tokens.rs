@@ -17,7 +17,6 @@ use crate::auth::certificate::Thumbprint;
 use crate::auth::roles::Role;
 use crate::auth::sandbox_token::{LIFETIME, LIFETIME_MAX, RenewalChain, TokenError};
 use crate::error::{self, Error};
-use crate::names;
 use crate::operations::Operations;
 use crate::validate::RequestValidator;
 
@@ -116,7 +115,7 @@ impl Operations {
                 // The command reports a change only if it finds a second holder.
                 Ok(written) if written.result => {
                     tracing::warn!(
-                        { names::SANDBOX } = %sandbox,
+                        %sandbox,
                         from = permit.origin().from,
                         "two holders renew the same sandbox token; if it was stolen, run \
                          `evermint sandbox revoke SANDBOX --workspace WORKSPACE`"
@@ -124,7 +123,7 @@ impl Operations {
                 }
                 Ok(_) => {}
                 Err(error) => {
-                    tracing::warn!({ names::SANDBOX } = %sandbox, %error,
+                    tracing::warn!(%sandbox, %error,
                         "cannot record the renewal of a sandbox token");
                 }
             }

@@ -10,9 +10,9 @@ mod store;
 
 use std::sync::Arc;
 
+use evermint_runtime::lock;
 use history::CallHistory;
 use prost::Message as _;
-use records::lock;
 use tokio::task::JoinHandle;
 
 use crate::operations::Operations;

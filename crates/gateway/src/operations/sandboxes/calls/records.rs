@@ -1,8 +1,9 @@
 //! Shares this replica's store of call histories between its operations and the other replicas.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use evermint_core::port::StateView;
+use evermint_runtime::lock;
 use prost::Message as _;
 use tokio::sync::Semaphore;
 
@@ -46,8 +47,4 @@ impl CallRecords {
             sharing: Arc::new(Semaphore::new(SHARING_MAX)),
         }
     }
-}
-
-pub(crate) fn lock(store: &Mutex<CallStore>) -> MutexGuard<'_, CallStore> {
-    store.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -29,7 +29,7 @@ impl Ledger {
     }
 
     fn record(&self, source: GrantSource, change: impl FnOnce(&mut Losses, UnixMs)) {
-        let mut losses = locked(&self.losses);
+        let mut losses = lock(&self.losses);
         let time = UnixMs(1) + self.began.elapsed();
         change(losses.entry(source).or_default(), time);
         let driver = &self.limiter.driver;
@@ -39,7 +39,7 @@ impl Ledger {
     /// Loses the response of a request, and retries it a second later.
     async fn lose(&self, permit: IssuerPermit, mut user: Requester, retry: Outcome) {
         let limiter = Arc::clone(&permit.limiter);
-        permit.failed();
+        permit.report(Outcome::Failed);
         self.record(user.source, |losses, now| losses.in_doubt.push(now));
 
         sleep(Duration::from_secs(1)).await;
@@ -75,7 +75,7 @@ async fn an_issuer_that_loses_every_new_token_costs_the_mints_in_flight_and_one_
                 mints.spawn(async move {
                     let permit = permit.await;
                     if n % 2 == 1 && has_revoked {
-                        return permit.refused();
+                        return permit.report(Outcome::Refused);
                     }
                     lost.fetch_add(1, Ordering::SeqCst);
                     sleep(LATENCY).await;
@@ -100,9 +100,9 @@ async fn an_issuer_that_loses_one_response_in_a_hundred_keeps_its_rate() {
     for n in 0..2_000 {
         let permit = Arc::clone(&limiter).admit(single_use(0), scheduled(n));
         match n % 100 {
-            0 => permit.await.failed(),
-            1..50 => permit.await.refused(),
-            _ => permit.await.succeeded(),
+            0 => permit.await.report(Outcome::Failed),
+            1..50 => permit.await.report(Outcome::Refused),
+            _ => permit.await.report(Outcome::Succeeded),
         }
     }
     assert!(began.elapsed() <= Duration::from_secs(20));
@@ -113,7 +113,7 @@ async fn revoked_grants_keep_no_reader_waiting_after_an_outage() {
     let limiter = limiters(|_| ()).for_issuer("issuer");
     for _ in 0..5 {
         let permit = Arc::clone(&limiter).admit(single_use(0), scheduled(0));
-        permit.await.failed();
+        permit.await.report(Outcome::Failed);
     }
     let mut revoked = JoinSet::new();
     for n in 0..2_000 {
@@ -121,7 +121,7 @@ async fn revoked_grants_keep_no_reader_waiting_after_an_outage() {
         revoked.spawn(async {
             let permit = permit.await;
             sleep(LATENCY).await;
-            permit.refused();
+            permit.report(Outcome::Refused);
         });
     }
     sleep(Duration::from_secs(10)).await;
@@ -157,7 +157,7 @@ async fn half_working(
             counts[usize::from(succeeds)].fetch_add(1, Ordering::SeqCst);
             sleep(LATENCY).await;
             if succeeds {
-                permit.succeeded();
+                permit.report(Outcome::Succeeded);
             } else {
                 ledger.lose(permit, user, retry).await;
             }
@@ -239,11 +239,11 @@ async fn losses_from_before_a_restart_pause_the_mints_until_enough_have_succeede
     let probe = admit().await;
     assert_eq!(began.elapsed(), Duration::from_secs(5));
     assert_eq!(reason(), Some(Blocked::LosingGrants));
-    probe.succeeded();
+    probe.report(Outcome::Succeeded);
 
     for _ in 0..49 {
-        admit().await.succeeded();
+        admit().await.report(Outcome::Succeeded);
     }
-    admit().await.failed();
+    admit().await.report(Outcome::Failed);
     assert_eq!(reason(), None);
 }

@@ -13,7 +13,7 @@ fn queue_mints(limiter: &Arc<IssuerLimiter>, count: u64, priority: Priority) -> 
         mints.spawn(async {
             let permit = admission.await;
             sleep(LATENCY).await;
-            permit.succeeded();
+            permit.report(Outcome::Succeeded);
         });
     }
     mints
@@ -28,7 +28,7 @@ pub(super) async fn time_until_admitted(
     Arc::clone(limiter)
         .admit(requester("a", 0), latest)
         .await
-        .succeeded();
+        .report(Outcome::Succeeded);
     began.elapsed()
 }
 
@@ -76,7 +76,7 @@ async fn mints_that_leave_the_queue_leave_nothing_behind() {
     sleep(Duration::from_secs(1)).await;
     let _others = queue_mints(&limiter, 3, Priority::Awaited);
     sleep(Duration::from_secs(1)).await;
-    let waiting = || locked(&limiter.driver.0).tasks.len();
+    let waiting = || lock(&limiter.driver.0).tasks.len();
     assert_eq!(waiting(), 102);
 
     mints.shutdown().await;
@@ -108,7 +108,10 @@ async fn requests_in_outage(priority: Priority, respond: fn(IssuerPermit)) -> us
 
 #[tokio::test(start_paused = true)]
 async fn any_number_of_waiting_readers_cause_one_probe_every_five_seconds() {
-    for respond in [IssuerPermit::failed, IssuerPermit::failed_to_connect] {
+    for respond in [
+        |permit: IssuerPermit| permit.report(Outcome::Failed),
+        |permit: IssuerPermit| permit.report(Outcome::Unreachable),
+    ] {
         let awaited = requests_in_outage(Priority::Awaited, respond).await;
         assert!((100..=120).contains(&awaited), "{awaited}");
         let scheduled = requests_in_outage(Priority::Scheduled, respond).await;
@@ -118,7 +121,10 @@ async fn any_number_of_waiting_readers_cause_one_probe_every_five_seconds() {
 
 #[tokio::test(start_paused = true)]
 async fn a_rate_limit_pauses_its_app_and_readers_do_not_shorten_the_pause() {
-    let requests = requests_in_outage(Priority::Awaited, IssuerPermit::throttled).await;
+    let requests = requests_in_outage(Priority::Awaited, |permit: IssuerPermit| {
+        permit.report(Outcome::Throttled)
+    })
+    .await;
     assert!((19..=20).contains(&requests), "{requests}");
 }
 
@@ -128,7 +134,7 @@ async fn rate_limits_are_no_outage_and_hold_back_no_other_app() {
     for app in 0..20 {
         for _ in 0..5 {
             let permit = Arc::clone(&limiter).admit(requester("a", app), scheduled(0));
-            permit.await.throttled();
+            permit.await.report(Outcome::Throttled);
         }
         assert!(!limiter.is_down(&scheduled_mint(app)));
     }
@@ -151,7 +157,7 @@ async fn an_overload_costs_only_the_excess_of_first_reads_and_no_token_in_use() 
             let mint = |urgency| {
                 let permit = Arc::clone(&limiter).admit(requester("a", 0), urgency);
                 async move {
-                    permit.await.succeeded();
+                    permit.await.report(Outcome::Succeeded);
                     asked_at.elapsed()
                 }
             };
@@ -186,7 +192,9 @@ async fn a_reader_who_keeps_asking_gets_a_turn_during_an_overload() {
         let patience = if now % 1_000 == 70 { 600 } else { 13 };
         mints.spawn(async move {
             let permit = tokio::time::timeout(Duration::from_secs(patience), permit).await;
-            permit.map(IssuerPermit::succeeded).ok();
+            permit
+                .map(|permit: IssuerPermit| permit.report(Outcome::Succeeded))
+                .ok();
             asked_at.elapsed()
         });
     }
@@ -221,7 +229,9 @@ async fn in_a_long_overload_each_reader_is_either_served_or_turned_away_at_once(
                 Arc::clone(&limiter).admit(requester("a", 0), urgency(Priority::Awaited, now));
             waits.spawn(async move {
                 let permit = tokio::time::timeout(READER_WAIT + READER_TIMEOUT, permit).await;
-                permit.map(IssuerPermit::succeeded).ok();
+                permit
+                    .map(|permit: IssuerPermit| permit.report(Outcome::Succeeded))
+                    .ok();
                 drop(place);
                 (n >= 60 * reads_per_second).then(|| asked_at.elapsed())
             });
@@ -246,10 +256,10 @@ async fn an_outage_is_lasting_after_ten_seconds_unless_a_probe_may_end_it_now() 
 
     // The probes follow after 2, 4 and 8 seconds.
     for _ in 0..7 {
-        probe().await.failed();
+        probe().await.report(Outcome::Failed);
     }
     assert!(!is_lasting().await);
-    probe().await.failed();
+    probe().await.report(Outcome::Failed);
     assert!(is_lasting().await);
 
     sleep(Duration::from_secs(16)).await;
@@ -271,9 +281,9 @@ async fn a_credential_that_has_failed_in_an_outage_waits_while_others_probe() {
         others.spawn(async move {
             let permit = permit.await;
             if is_down.load(Ordering::SeqCst) {
-                permit.failed();
+                permit.report(Outcome::Failed);
             } else {
-                permit.succeeded();
+                permit.report(Outcome::Succeeded);
             }
         });
     }
@@ -317,12 +327,12 @@ async fn served_despite_429(reads: u32, limit: u32, is_always_limited: fn(u32) -
                 sleep(LATENCY).await;
 
                 let second = began.elapsed().as_secs();
-                if !is_always_limited(n) && *locked(&granted).entry(second).or_default() < limit {
-                    *locked(&granted).entry(second).or_default() += 1;
-                    permit.succeeded();
+                if !is_always_limited(n) && *lock(&granted).entry(second).or_default() < limit {
+                    *lock(&granted).entry(second).or_default() += 1;
+                    permit.report(Outcome::Succeeded);
                     return (20..120).contains(&second).then_some(());
                 }
-                permit.throttled();
+                permit.report(Outcome::Throttled);
                 user.is_suspect = true;
                 sleep(Duration::from_secs(backoff)).await;
             }
