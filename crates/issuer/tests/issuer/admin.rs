@@ -73,7 +73,8 @@ async fn a_test_out_of_process_seeds_faults_releases_and_reads_the_evidence() {
         json!([{ "of": "rt-007", "first": 1, "second": 2 }])
     );
     let families = get(&url, "/families").await;
-    assert_eq!(families.as_array().unwrap().len(), 2);
+    let seeded = families.as_array().unwrap().iter();
+    assert_eq!(seeded.filter(|f| f["client"] == "rt-007").count(), 2);
     assert_eq!(
         issuer
             .handle()

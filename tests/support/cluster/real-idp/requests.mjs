@@ -1,6 +1,5 @@
 // One record for each token request: when it arrived, when it was served (its refresh token spent), when and
-// how it ended, and which requests were open at the same time.  The field names are those of evermint-issuer's
-// `GET /admin/history`, so that one reader checks both.  Tokens appear only as digests made by the caller.
+// how it ended, and which requests were open at the same time.  Tokens appear only as digests made by the caller.
 const RECORDS_MAX = 200_000;        // the oldest are forgotten first
 const HELD_WAIT_MS_MAX = 60_000;    // the longest that one `GET /admin/held` waits
 
