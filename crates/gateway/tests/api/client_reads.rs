@@ -84,6 +84,15 @@ async fn an_assertion_is_short_lived_and_works_once_in_the_whole_cluster() {
     assert!(!works(&second, &sign(120, Some("b"))).await);
 }
 
+#[tokio::test]
+async fn without_the_log_an_assertion_works_once_on_a_replica() {
+    let (harness, _) = start().await;
+    let sign = signer(&harness).await;
+    harness.cluster.cut_off();
+    let leaderless = sign(300, Some("leaderless"));
+    assert!(works(&harness, &leaderless).await && !works(&harness, &leaderless).await);
+}
+
 /// Waits for `count` records of reads, and returns their objects.
 async fn recorded(harness: &Harness, count: usize) -> Vec<String> {
     for _ in 0..600 {

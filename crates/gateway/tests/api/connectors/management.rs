@@ -143,11 +143,9 @@ async fn connections_are_listed_by_user_and_in_no_list_of_providers() {
     assert_eq!(get("/v1/refreshes").await["refreshes"], json!([]));
     w.sandbox("task", "ann").await;
     let export = get("/v1/resources").await;
-    assert_eq!(export["resources"], json!([]));
-    assert_eq!(
-        export["omitted"],
-        json!(["client default/calendar", "connector default/calendar"])
-    );
+    let resources = export["resources"].as_array().unwrap().iter();
+    let kinds = Vec::from_iter(resources.map(|resource| resource["kind"].as_str().unwrap()));
+    assert_eq!(kinds, ["client", "connector"]);
 
     // No method of providers reaches a connector.
     let before = w.harness.cluster.committed().providers;
