@@ -63,11 +63,32 @@ access list
 keys status
 apply -f one.yaml""".splitlines()
 
-METHODS = """/v1/providers /v1/providers/p-1 /v1/sandboxes /v1/sandboxes/s-1 /v1/sandboxes/s-1/bundle /v1/refreshes /v1/workspaces
-/v1/connectors/keys/connections /v1/connectors/keys/connections/u-1 /v1/resources /v1/audit""".split()
+METHODS = [
+    "/v1/providers",
+    "/v1/providers/p-1",
+    "/v1/sandboxes",
+    "/v1/sandboxes/s-1",
+    "/v1/sandboxes/s-1/bundle",
+    "/v1/refreshes",
+    "/v1/workspaces",
+    "/v1/connectors/keys/connections",
+    "/v1/connectors/keys/connections/u-1",
+    "/v1/resources",
+    "/v1/audit",
+]
 
-PAGES = """/ /providers /provider?provider=shared /sandboxes /sandbox?sandbox=s-1 /sandbox/new /clients
-/connectors /connector?connector=keys /audit""".split()
+PAGES = [
+    "/",
+    "/providers",
+    "/provider?provider=shared",
+    "/sandboxes",
+    "/sandbox?sandbox=s-1",
+    "/sandbox/new",
+    "/clients",
+    "/connectors",
+    "/connector?connector=keys",
+    "/audit",
+]
 
 
 def request(connection: http.client.HTTPConnection, method: str, path: str, body: object = None) -> None:
