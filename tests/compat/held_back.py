@@ -21,8 +21,8 @@ class HeldBack(GoldenCase):
 
         # The slow timer makes the replica of the last release the leader.
         old.start(*options)
-        new.start(*options, "--raft-election=5s")
-        self.assertEqual(new.process.wait(120), 1)
+        new.start(*options, "--raft-election=5s", "--raft-lost-after=6s")
+        self.assertEqual(new.process.wait(120), 1, "".join(new.log))
         eventually("the remedy", lambda: "stop all replicas" in "".join(new.log))
         old.assert_running()
 
