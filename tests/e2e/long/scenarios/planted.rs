@@ -297,7 +297,7 @@ fn refusals(site: &mut Site) {
         (
             format!("{by_client} {url} {}", secret_in(&nul)),
             1,
-            "contains a NUL byte",
+            "contains NUL bytes",
         ),
         (
             format!("{by_client} {url} {}", secret_in(&long)),
