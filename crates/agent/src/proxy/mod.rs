@@ -283,7 +283,7 @@ fn intercept(
     kind: fn(ProxyTarget, Scheme) -> ConnectionKind,
 ) -> Response<Body> {
     if let Some(recorder) = &state.recorder {
-        recorder.findings.note_tunnel();
+        recorder.findings.note_tunnel(&endpoint.host);
     }
 
     let inside = server.in_tunnel_of(state);

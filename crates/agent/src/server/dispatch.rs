@@ -17,7 +17,7 @@ use crate::callers::{Served, secret};
 use crate::error_response::{ErrorResponse, REASON, text};
 use crate::metadata::google;
 use crate::model_api::call::{Dialect, RoutableCall};
-use crate::proxy::ca::{host_of, is_own_host};
+use crate::proxy::ca::{OWN_HOSTS, host_of, is_own_host};
 use crate::state::AgentState;
 use crate::upstream::body::Body;
 use crate::upstream::request_body::RequestBody;
@@ -107,6 +107,15 @@ impl AgentServer {
             Ok(state) => state,
             Err(refused) => return self.turn_away(refused, &request, is_for_proxy),
         };
+        if let Some(recorder) = &state.recorder {
+            match kind {
+                ConnectionKind::Bound(endpoint, _) => {
+                    recorder.findings.note_request(&endpoint.host)
+                }
+                ConnectionKind::Inference => recorder.findings.note_request(OWN_HOSTS[0]),
+                ConnectionKind::Proxy | ConnectionKind::ProxyOnNetwork | ConnectionKind::Local => {}
+            }
+        }
         match kind {
             ConnectionKind::Bound(endpoint, scheme) => {
                 Box::pin(proxy::bound(&state, endpoint, scheme, request)).await

@@ -14,7 +14,7 @@ use evermint_runtime::lock;
 /// The most lines at the end of a run.
 pub const FINDINGS_MAX: usize = 3;
 
-/// The most failures that are remembered for one sandbox.
+/// The most failures, and the most hosts with tunnels, that are remembered for one sandbox.
 const EVENTS_MAX: usize = 32;
 
 /// What the program has done at least once.
@@ -81,6 +81,8 @@ struct Failure {
 struct Events {
     /// The oldest first.
     failures: Vec<Failure>,
+    /// The hosts of intercepted tunnels, and whether any of those has carried a request.
+    tunnels: BTreeMap<String, bool>,
     /// The program's last call, unless it had a token or has succeeded.
     last_call: Option<TokenlessCall>,
 }
@@ -120,9 +122,20 @@ impl Findings {
     }
 
     /// Notes a tunnel that the agent intercepts.
-    pub(crate) fn note_tunnel(&self) {
+    pub(crate) fn note_tunnel(&self, host: &str) {
         self.reach(Reach::Call);
-        lock(&self.events).last_call = None;
+        let mut events = lock(&self.events);
+        events.last_call = None;
+        if events.tunnels.len() < EVENTS_MAX {
+            events.tunnels.entry(host.to_owned()).or_default();
+        }
+    }
+
+    /// Notes a request in such a tunnel.
+    pub(crate) fn note_request(&self, host: &str) {
+        if let Some(has_request) = lock(&self.events).tunnels.get_mut(host) {
+            *has_request = true;
+        }
     }
 
     /// Notes the result of a call that started at `began`.
@@ -156,10 +169,24 @@ impl Findings {
         }
 
         let mut lines = Vec::from_iter(newest.into_values());
-        if lines.is_empty() && has_tokens && !self.has_reached(Reach::Call) {
-            lines.push("no call reached the agent".to_owned().into());
+        if lines.is_empty() && has_tokens {
+            lines.extend(self.silence().map(Finding::from));
         }
         lines.truncate(FINDINGS_MAX);
         lines
+    }
+
+    /// Describes a tunnel without a request, or a run without any call.
+    fn silence(&self) -> Option<String> {
+        let events = lock(&self.events);
+        match events.tunnels.iter().find(|(_, is_used)| !**is_used) {
+            Some((host, _)) => Some(format!(
+                "the program connected to {host} but sent no request, so it probably does not trust \
+                 the agent's CA; let it use the certificates in $SSL_CERT_FILE, or import \
+                 $NODE_EXTRA_CA_CERTS into its own store"
+            )),
+            None if self.has_reached(Reach::Call) => None,
+            None => Some("no call reached the agent".to_owned()),
+        }
     }
 }

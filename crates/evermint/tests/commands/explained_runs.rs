@@ -161,6 +161,13 @@ async fn a_failed_run_ends_with_what_the_agent_has_seen() {
             format!(r#"{CURL} -H "x-key: $CRM_KEY" $API/200"#),
             "may not be sent in this part",
         ),
+        (
+            format!(
+                "{CURL} --cacert /dev/null --capath /nowhere https://{}/200",
+                crm.host
+            ),
+            "does not trust the agent's CA",
+        ),
     ] {
         let ran = crm.run(&["--provider=crm"], &script);
         assert!(
