@@ -186,6 +186,10 @@ pub struct Meta {
     /// The changes of connectors that have not reached all of their connections yet.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub reschedules: BTreeMap<ProviderId, Reschedule>,
+    /// The positions that restores have skipped. Earlier clusters may have written commands there,
+    /// which this state lacks.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub skipped: Vec<Range<Position>>,
     /// `None` before the bootstrap.
     pub settings: Option<Settings>,
     /// A field that only the simulated next version has, for upgrade tests.
@@ -217,6 +221,7 @@ impl Default for Meta {
             secret_salt: Default::default(),
             lineage: Lineage::default(),
             reschedules: BTreeMap::new(),
+            skipped: Vec::new(),
             settings: None,
             #[cfg(feature = "next-version")]
             next: None,

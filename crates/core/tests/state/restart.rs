@@ -217,8 +217,13 @@ fn everybody_is_suspended_after_a_restore_and_after_a_recovery() {
         w.done(add_person("alice", "admin"));
         w.done(add_person("bob", "reader@*"));
 
+        let lacking = Position(w.state.meta.position.0 + 1);
         let mut restarted = begin_again(&mut w, survivor);
         evermint_core::apply::suspend_access(&mut w.state, &mut restarted);
+        assert_eq!(
+            w.state.meta.skipped,
+            vec![lacking..w.state.meta.position; 1]
+        );
         assert_eq!(restarted.suspended_people, 2);
         assert!(w.state.people.values().all(|p| p.suspension().is_some()));
         assert!(w.state.sandboxes.values().all(|s| s.custody.is_restored));

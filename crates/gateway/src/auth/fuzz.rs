@@ -65,6 +65,7 @@ fn fuzz_a_token_says_what_was_signed_or_nothing() {
         };
         let chain = RenewalChain {
             issued: date,
+            recorded: Position(1),
             certificate: None,
         };
         let token = sign(SigningKeyId(7), &private, &sandbox, date, LIFETIME, chain);

@@ -57,6 +57,8 @@ pub struct Restart {
 pub struct Restarted {
     /// The id of the replica.
     pub replica: ReplicaId,
+    /// The position of the saved state.
+    pub saved: Position,
     /// The credentials that are not refreshed before an operator allows it.
     pub stopped: Vec<CredentialId>,
     /// The URL of the cluster's OpenID issuer, whose signing keys the new cluster has too.
@@ -85,7 +87,7 @@ pub fn restart(state: &mut State, restart: &Restart, now: CalendarMs) -> Restart
         position: first_position(state.meta.position, now),
         at: state.meta.clock.max(state.time_at(now)),
     };
-    let saved_at = state.meta.clock;
+    let (saved, saved_at) = (state.meta.position, state.meta.clock);
     state.meta.position = stamp.position;
     state.meta.clock = stamp.at;
 
@@ -124,6 +126,7 @@ pub fn restart(state: &mut State, restart: &Restart, now: CalendarMs) -> Restart
     tx.audit_restart(replica, now);
     Restarted {
         replica,
+        saved,
         stopped,
         issuer: state.issuer.as_ref().map(|issuer| issuer.url.clone()),
         keyless: state.using(Identity::Cluster).count(),
@@ -147,6 +150,8 @@ pub fn suspend_access(state: &mut State, restarted: &mut Restarted) {
 
     restarted.suspended = tx.suspend_all();
     restarted.suspended_people = state.people.len();
+    let skipped = Position(restarted.saved.0 + 1)..stamp.position;
+    state.meta.skipped.push(skipped);
 }
 
 /// The position at which a cluster continues a state that was saved at position `saved`.

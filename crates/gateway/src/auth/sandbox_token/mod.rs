@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair};
 use evermint_core::audit::AuditDigest;
-use evermint_core::id::{ClientId, SandboxId, SandboxTokenId, SigningKeyId};
+use evermint_core::id::{ClientId, Position, SandboxId, SandboxTokenId, SigningKeyId};
 use evermint_core::provider::Sandbox;
 use evermint_core::secret::Secret;
 use evermint_core::state::State;
@@ -50,6 +50,9 @@ struct JwtClaims {
     exp: u64,
     /// When an operator issued the first token of this chain of renewals.
     auth_time: u64,
+    /// The log position at which that was recorded.
+    #[serde(default)]
+    position: u64,
     /// The sandbox's token epoch.
     epoch: u64,
     /// The token's own id.
@@ -70,6 +73,8 @@ struct Confirmation {
 pub(crate) struct RenewalChain {
     /// When an operator issued the first token.
     pub(crate) issued: CalendarMs,
+    /// The command that has recorded who got it; 0 in a token of 0.1.11.
+    pub(crate) recorded: Position,
     /// The client certificate that each connection with the token has to present.
     pub(crate) certificate: Option<Thumbprint>,
 }
@@ -200,7 +205,10 @@ impl SandboxClaims {
         }
         if let Some(signed) = &self.signed {
             let key = state.signing_keys.get(&signed.key);
-            if key.is_none_or(|key| !key.is_valid(now)) {
+            // A restored cluster does not know who got a token after its backup.
+            let mut skipped = state.meta.skipped.iter();
+            let is_forgotten = skipped.any(|range| range.contains(&signed.chain.recorded));
+            if is_forgotten || key.is_none_or(|key| !key.is_valid(now)) {
                 return Err(TokenError::Revoked);
             }
         }
@@ -250,6 +258,7 @@ pub(crate) fn sign(
         iat: issued,
         exp: ends,
         auth_time: first,
+        position: chain.recorded.0,
         epoch: sandbox.token_epoch,
         jti: id.to_string(),
         cnf: chain.certificate.map(|certificate| Confirmation {
@@ -317,6 +326,7 @@ pub(crate) fn verify(state: &State, token: &[u8]) -> Option<SandboxClaims> {
             token: claims.jti.parse().ok()?,
             chain: RenewalChain {
                 issued: CalendarMs(claims.auth_time.saturating_mul(1_000)),
+                recorded: Position(claims.position),
                 certificate,
             },
             key: id,
@@ -341,6 +351,7 @@ mod tests {
     const KEY: SigningKeyId = SigningKeyId(7);
     const CHAIN: RenewalChain = RenewalChain {
         issued: DATE,
+        recorded: Position(1),
         certificate: None,
     };
 
@@ -428,6 +439,19 @@ mod tests {
     }
 
     #[test]
+    fn a_restore_ends_the_tokens_whose_record_its_backup_lacks() {
+        let (mut state, private) = world();
+        state.meta.skipped.push(Position(10)..Position(20));
+        for (position, is_valid) in [(0, true), (9, true), (10, false), (19, false), (20, true)] {
+            let recorded = Position(position);
+            let chain = RenewalChain { recorded, ..CHAIN };
+            let token = sign(KEY, &private, &sandbox(1), DATE, LIFETIME, chain).unwrap();
+            let expected = is_valid.ok_or(TokenError::Revoked);
+            check(&state, NOW, &token.text, expected);
+        }
+    }
+
+    #[test]
     fn tokens_expire_by_date_once_a_clock_that_was_ahead_is_corrected() {
         const HOUR: Duration = Duration::from_secs(3_600);
         let (mut state, private) = world();
@@ -479,6 +503,7 @@ mod tests {
             iat: 1,
             exp: 9_999_999_999,
             auth_time: 1,
+            position: 1,
             epoch: 4,
             jti: SandboxTokenId(1).to_string(),
             cnf: None,

@@ -112,7 +112,10 @@ impl Operations {
 
     /// The newest signing key. The first token of a cluster creates the first key; if several
     /// replicas do so at the same time, the first one in the log counts.
-    async fn signing_key(&self, permit: &Permit) -> Result<(SigningKeyId, Secret), Error> {
+    pub(crate) async fn signing_key(
+        &self,
+        permit: &Permit,
+    ) -> Result<(SigningKeyId, Secret), Error> {
         for _ in 0..FIRST_KEY_ATTEMPTS {
             if let Some(key) = signing::newest(&self.state()) {
                 let private = self.open(&Context::signing_key(key.id), &key.private)?;

@@ -38,12 +38,8 @@ impl Operations {
         call.require(Role::Runner, &workspace)?;
         let (permit, sandbox) = self.editable_sandbox(call, &workspace, &sandbox).await?;
         self.refuse_suspended(&sandbox).await?;
-        let lifetime = lifetime.unwrap_or(LIFETIME);
-        let chain = RenewalChain {
-            issued: self.replica.date(),
-            certificate,
-        };
-        let token = self.sign_token(&permit, &sandbox, lifetime, chain).await?;
+        // The first token creates the key, which a backup with the token's record has to contain.
+        self.signing_key(&permit).await?;
 
         let command = Command::RecordAccess(RecordAccess {
             sandbox: sandbox.id,
@@ -51,6 +47,14 @@ impl Operations {
         });
         let written = self.propose(&permit, command).await?;
         self.audit_exported(written.position).await?;
+
+        let lifetime = lifetime.unwrap_or(LIFETIME);
+        let chain = RenewalChain {
+            issued: self.replica.date(),
+            recorded: written.position,
+            certificate,
+        };
+        let token = self.sign_token(&permit, &sandbox, lifetime, chain).await?;
         Ok(v1::IssueSandboxTokenResponse {
             expires_at_ms: token.expires_at.0,
             renewable_until_ms: token.renewable_until.0,
