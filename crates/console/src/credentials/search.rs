@@ -88,7 +88,7 @@ fn readable<'a>(state: &'a State, now: UnixMs, caller: &Caller) -> Vec<Match<'a>
         }
     }
 
-    all.sort_by_key(|m| {
+    all.sort_by_cached_key(|m| {
         let end = m.end.unwrap_or(UnixMs(u64::MAX));
         (
             urgency(&m.state),

@@ -116,10 +116,11 @@ fn credential(
     now: UnixMs,
 ) -> v1::Credential {
     let mut destinations = servers.for_key(&credential.id.key);
-    if destinations.all().is_empty() {
+    if destinations.endpoints.is_empty() && destinations.model_apis.is_empty() {
         let gateway = servers.local_gateway(&credential.id.key);
         destinations.endpoints.extend(gateway);
     }
+    let all = destinations.all();
     let value = credential.value.as_ref();
     v1::Credential {
         key: credential.id.key.to_string(),
@@ -136,8 +137,8 @@ fn credential(
             .map(ToString::to_string)
             .collect(),
         route_only_destinations: texts(destinations.route_only()),
-        destinations: texts(destinations.all()),
-        withheld: !destinations.withheld.is_empty() && destinations.all().is_empty(),
+        destinations: texts(&all),
+        withheld: !destinations.withheld.is_empty() && all.is_empty(),
         destination_doubt: servers.doubt_about(&credential.id.key).unwrap_or_default(),
     }
 }

@@ -62,8 +62,9 @@ impl Operations {
 
         let mut bytes = 0;
         let is_selected = |credential: &&Arc<Credential>| {
-            let provider = state.providers.get(&credential.id.provider);
-            provider.is_some_and(|provider| has_all(&provider.labels, &request.labels))
+            let provider = || state.providers.get(&credential.id.provider);
+            request.labels.is_empty()
+                || provider().is_some_and(|provider| has_all(&provider.labels, &request.labels))
         };
         for credential in items.iter().filter(is_selected) {
             if let Some(refused) = encode::refused_key(state, credential) {
