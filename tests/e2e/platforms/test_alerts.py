@@ -38,7 +38,7 @@ class Prometheus:
 def task(replicas, provider):
     name = f"t{time.time_ns()}"
     assert fetch(replicas.api[0], "/v1/sandboxes", {"name": name, "ttl_ms": 60000})[0] == 200
-    attach = {"attachment": {"provider": provider, "narrow": {"scope": name}}}
+    attach = {"attachment": {"provider": provider, "narrow": {"scope": name, "by": "grant"}}}
     assert fetch(replicas.api[0], f"/v1/sandboxes/{name}:setAttachment", attach)[0] == 200
 
 

@@ -1,5 +1,6 @@
 """Disks that are damaged, set back or full."""
 
+import json
 import shutil
 import signal
 import time
@@ -104,7 +105,7 @@ JOURNALS = [("journal/*.mint", flip), ("journal/*.mint", cut), ("journal/*.mint"
 @pytest.mark.parametrize(
     ("count", "pattern", "damage"), [*((count, *row) for count in (1, 3) for row in JOURNALS), (3, "", set_back)]
 )
-def test_a_journal_that_lost_an_entry_sends_no_spent_token(shell, count, pattern, damage):
+def test_a_journal_that_lost_an_entry_does_not_claim_that_nothing_was_sent(shell, count, pattern, damage):
     replicas, issuer, name = open_mint(shell, count)
     replicas.stop(count - 1)
     spoil(replicas, count - 1, pattern, damage)
@@ -113,9 +114,12 @@ def test_a_journal_that_lost_an_entry_sends_no_spent_token(shell, count, pattern
     assert replicas.starts(count - 1)
     replicas.stop(count - 1)
     assert replicas.starts(count - 1)
-    wait_for("the doubt", lambda: issuer.reused or replicas.refreshes()[name]["verdict"] == "in-doubt")
-    time.sleep(2)
-    assert not issuer.reused
+
+    # No journal has the response, so the one retry is all that can save the grant.
+    wait_for("the retry", lambda: replicas.refreshes()[name]["verdict"] == "needs-reauthorization")
+    records = json.loads(shell.run(f"evermint audit --provider {name} --kind mint -o json"))["records"]
+    assert [record["end"] for record in records] == ["committed", "in-doubt", "failed"], records
+    assert issuer.reused == [name]
 
 
 def test_the_journal_of_a_replica_without_its_log_reaches_the_cluster(shell):

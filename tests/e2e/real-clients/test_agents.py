@@ -107,7 +107,9 @@ def test_a_stdio_server_of_an_agent_reaches_its_api(sandbox, agent):
     if agent == "claude-code":
         sandbox.attach("anthropic")
         sandbox.write("work/.mcp.json", sandbox.evermint(f"integrate claude-code {server}"))
-        output = sandbox.run("claude", "--print", MCP_PROMPT, "--allowedTools", "mcp__mcp", ENABLE_TOOL_SEARCH="false")
+        # Claude Code does not otherwise wait for a server that starts slowly.
+        waiting = {"MCP_CONNECTION_NONBLOCKING": "0", "MCP_CONNECT_TIMEOUT_MS": "60000"}
+        output = sandbox.run("claude", "--print", MCP_PROMPT, "--allowedTools", "mcp__mcp", ENABLE_TOOL_SEARCH="false", **waiting)
     elif agent == "codex":
         sandbox.attach("azure", GPT)
         configure_codex(sandbox, f"--model {GPT}", server)
