@@ -169,6 +169,13 @@ def test_follow_yields_each_token_once_through_an_outage(replicas, make, mode):
     threading.Timer(0.3, lambda: [replicas[1].mint(), setattr(replicas[1], "override", None)]).start()
     assert following() == "live-3"
     assert source.cached().value == "live-3"
+
+    replicas[1].override = lambda: error(401, "token-revoked", **{"retry-after": "0"})
+    with pytest.raises(evermint.RefusedError):
+        make().token()
+    threading.Timer(0.3, lambda: [replicas[1].mint(), setattr(replicas[1], "override", None)]).start()
+    assert following() == "live-4"
+
     replicas[1].override = lambda: error(404, "unknown-credential")
     with pytest.raises(evermint.RefusedError):
         following()

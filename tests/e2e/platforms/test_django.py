@@ -92,6 +92,10 @@ def test_a_grant_that_a_task_has_shrunk_is_reported_and_the_next_one_is_spared(s
     site.log_in(site.app)
     assert site.me(site.token("crm")) == "ops: read write"
     narrow = "evermint sandbox create {0}; evermint sandbox attach {0} crm --narrow scope=read"
+    assert "--narrow by=grant" in shell.call(narrow.format("refused")).stderr
+    assert site.me(site.token("crm")) == "ops: read write"
+
+    narrow += " --narrow by=grant"
     first = shell.call(narrow.format("first"))
     assert first.returncode == 1 and "lost the scopes write" in first.stderr
     assert site.me(site.token("crm")) == "ops: read"
@@ -101,7 +105,7 @@ def test_a_grant_that_a_task_has_shrunk_is_reported_and_the_next_one_is_spared(s
     assert "narrows the refresh token too" in shell.call(narrow.format("second")).stderr
     shell.run("evermint provider rotate crm --wait")
     assert site.me(site.token("crm")) == "ops: read write"
-    shell.run("evermint sandbox delete first second; evermint provider delete crm --revoke --wait")
+    shell.run("evermint sandbox delete refused first second; evermint provider delete crm --revoke --wait")
     assert site.grants() == []
 
 

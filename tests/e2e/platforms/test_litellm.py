@@ -15,8 +15,11 @@ LITELLM = (
 class Api(MockHandler):
     """An MCP server (streamable HTTP) and a model. Both answer with the header `Authorization` that they got."""
 
+    got = None
+
     def do_POST(self):
         request, seen = json.loads(self.read_body()), self.headers["Authorization"]
+        Api.got = seen
         if self.path.endswith("/chat/completions"):
             choice = {"index": 0, "finish_reason": "stop", "message": {"role": "assistant", "content": seen}}
             return self.reply(200, {"id": "1", "object": "chat.completion", "model": "m", "choices": [choice]})
@@ -93,4 +96,5 @@ def test_litellm_calls_an_mcp_server_with_the_token(shell):
 def test_litellm_calls_a_model_through_the_agent(shell):
     request = json.dumps({"model": "my-model", "messages": [{"role": "user", "content": "Hello"}]})
     answer = json.loads(shell.run(f"{LITELLM}/v1/chat/completions -d '{request}'"))
-    assert answer["choices"][0]["message"]["content"] == "Bearer of-model"
+    assert Api.got == "Bearer of-model"
+    assert answer["choices"][0]["message"]["content"].startswith("Bearer openshell:resolve:env:")

@@ -97,7 +97,7 @@ def test_workforce_files_and_watsonx_on_aws_mint_and_an_unused_address_is_refuse
         "evermint provider create w --type watsonx --credential api_key=key --config base_url=https://us-east-1.aws.wxai.ibm.com"
     )
     assert (cloud.token("g"), cloud.token("w")) == ("of-user", named("saas"))
-    assert "use VERTEX_BASE_URL" in refusal(
+    assert "your server as VERTEX_BASE_URL" in refusal(
         shell, "evermint provider update g --config endpoint=https://private.example"
     )
     assert "is no setting of the type" in refusal(

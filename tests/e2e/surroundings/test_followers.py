@@ -115,6 +115,7 @@ def replace_cluster(site, command):
     site.evermint(f"cluster {command} --kek-file kek --data-dir replica-0")
     site.repair()
     site.leader()
+    site.evermint("access resume --all")
 
 
 def test_the_cluster_is_restored_in_any_order(site, followers):

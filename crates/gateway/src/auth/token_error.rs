@@ -1,5 +1,7 @@
 //! The ends of a login.
 
+use std::time::Duration;
+
 use evermint_core::custody::Suspension;
 use evermint_core::suggest;
 use evermint_proto::reason::Reason;
@@ -30,6 +32,13 @@ impl From<TokenError> for Error {
             TokenError::Revoked | TokenError::Suspended(..) => Reason::TokenRevoked,
             TokenError::Unknown => Reason::TokenUnknown,
         };
-        error::new(reason, error.to_string())
+        let refusal = error::new(reason, error.to_string());
+        match error {
+            // The same secret works again once an admin has resumed it, so followers keep trying.
+            TokenError::Suspended("client", Suspension::Restored) => {
+                refusal.retry(Duration::from_secs(2))
+            }
+            _ => refusal,
+        }
     }
 }

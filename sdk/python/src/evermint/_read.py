@@ -195,9 +195,11 @@ class Read:
             self._is_token_missing = True
         if reason == "login-required":
             raise LoginRequiredError(message, answer.json())
-        if is_final:
+        # A refusal with a delay ends by itself, as after a restore. Only a follower has the time to wait for that.
+        delay = answer.headers.get("retry-after", "")
+        if is_final and not (delay and self._wait):
             raise RefusedError(message, reason)
-        if (delay := answer.headers.get("retry-after", "")).isdecimal():
+        if delay.isdecimal():
             self._retry_after = max(self._retry_after, float(delay))
         return f"{message} ({reason})"
 

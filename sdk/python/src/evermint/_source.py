@@ -127,7 +127,7 @@ class TokenSource:
             return token
 
     def follow(self) -> Generator[Token, None, None]:
-        """Yields the current token, and then each newer one. After the first, it outlasts any outage.
+        """Yields the current token, and then each newer one. After the first, it outlasts any outage, and a restore.
 
         Raises:
             RefusedError, ConfigurationError; UnavailableError only for the first token.
