@@ -3,15 +3,27 @@
 import asyncio
 import sys
 import time
+from contextlib import contextmanager
 
-from evermint import TokenSource
+from evermint import RefusedError, TokenSource
 
 source = TokenSource("followed", max_age=1)
 
 
+@contextmanager
+def unless_suspended():
+    """A single read is refused between a restore and the resume."""
+    try:
+        yield
+    except RefusedError as error:
+        if "the cluster was restored" not in str(error):
+            raise
+
+
 def token() -> None:
     while True:
-        print(source.token().value, flush=True)
+        with unless_suspended():
+            print(source.token().value, flush=True)
         time.sleep(0.5)
 
 
@@ -22,7 +34,8 @@ def follow() -> None:
 
 async def async_token() -> None:
     while True:
-        print((await source.async_token()).value, flush=True)
+        with unless_suspended():
+            print((await source.async_token()).value, flush=True)
         await asyncio.sleep(0.5)
 
 
