@@ -195,7 +195,8 @@ class Read:
             self._is_token_missing = True
         if reason == "login-required":
             raise LoginRequiredError(message, answer.json())
-        # A refusal with a delay ends by itself, as after a restore. Only a follower has the time to wait for that.
+        # A refusal with a delay is temporary: after a restore, it lasts until an admin resumes the client.
+        # Only a long poll has the time to wait for that.
         delay = answer.headers.get("retry-after", "")
         if is_final and not (delay and self._wait):
             raise RefusedError(message, reason)
