@@ -230,7 +230,11 @@ async fn attach(channel: &Channel, provider: &str, n: usize) -> anyhow::Result<D
         sandbox: name(n),
         attachment: Some(v1::Attachment {
             provider: provider.to_owned(),
-            narrow: [("scope".to_owned(), format!("repository:{n}"))].into(),
+            narrow: [
+                ("scope".to_owned(), format!("repository:{n}")),
+                ("by".to_owned(), "grant".to_owned()),
+            ]
+            .into(),
             ..Default::default()
         }),
         wait_ms: 10_000,

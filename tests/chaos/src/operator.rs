@@ -266,7 +266,8 @@ async fn send(
             position(sandboxes.detach_provider(request).await, |a| a.position)?
         }
         Call::Narrow { sandbox, provider } => {
-            let narrow = [("scope".to_owned(), "api".to_owned())].into();
+            let narrow = [("scope", "api"), ("by", "grant")];
+            let narrow = narrow.map(|(key, value)| (key.into(), value.into())).into();
             let attachment = Some(Attachment {
                 provider,
                 narrow,

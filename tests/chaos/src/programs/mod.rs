@@ -213,7 +213,7 @@ impl Programs {
         let mut attach = "sandbox attach program api".to_owned();
         match source {
             Source::Connection => create += &format!(" --user {}", grants::USER),
-            Source::Narrowing => attach += " --narrow scope=api",
+            Source::Narrowing => attach += " --narrow scope=api --narrow by=grant",
             Source::Key | Source::Token | Source::Grant => {}
         }
         self.cli.run(source, 0, &create).await?;
