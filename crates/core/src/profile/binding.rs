@@ -65,8 +65,8 @@ impl Binding {
         // If `other` has a pattern too, only an identical pattern counts as a match.
         self.port == other.port
             && (self.host == other.host
-                || (!other.host.contains('*')
-                    && wildcard::host_with_stars(&self.host, &other.host)))
+                || (wildcard::host_with_stars(&self.host, &other.host)
+                    && !other.host.contains('*')))
     }
 
     /// Whether every request that matches `other` certainly matches this binding too.

@@ -81,6 +81,9 @@ impl Destinations {
 
     /// The addresses at which only routes send it, so that a program's own requests do not get it.
     pub fn route_only(&self) -> Vec<Binding> {
+        if self.model_apis.is_empty() {
+            return Vec::new();
+        }
         let mut all = self.all();
         all.retain(|binding| !self.endpoints.contains(binding));
         all

@@ -26,6 +26,11 @@ pub fn endpoint_host(pattern: &str, host: &str) -> bool {
 /// Like [`endpoint_host`], but `?` and `[` stand for themselves. The cluster compares a key's
 /// servers in this way, so a host that it takes as covered certainly is.
 pub(crate) fn host_with_stars(pattern: &str, host: &str) -> bool {
+    // A provider's endpoints are compared in pairs, and nearly all of them differ in their ends.
+    let end = pattern.rsplit_once('*').map_or(pattern, |(_, end)| end);
+    if !host.ends_with(end) {
+        return false;
+    }
     let [pattern, host] = [pattern, host].map(|name| Vec::from_iter(name.split('.')));
     labels_match(&pattern, &host, any_text)
 }
