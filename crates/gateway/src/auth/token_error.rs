@@ -42,3 +42,23 @@ impl From<TokenError> for Error {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_restored_client_is_told_to_try_again() {
+        let may_retry = |error: TokenError| Error::from(error).retry_after.is_some();
+
+        assert!(may_retry(TokenError::Suspended(
+            "client",
+            Suspension::Restored
+        )));
+        assert!(!may_retry(TokenError::Suspended(
+            "client",
+            Suspension::HolderLeft
+        )));
+        assert!(!may_retry(TokenError::Revoked));
+    }
+}
