@@ -155,7 +155,12 @@ impl Minter for LimitedClient {
         }
     }
 
-    fn note_losses(&self, losses: BTreeMap<GrantSource, Losses>, now: UnixMs) {
+    fn note_losses(&self, mut losses: BTreeMap<GrantSource, Losses>, now: UnixMs) {
+        if self.mutant == Some(Mutant::RefusalsAreSuccesses) {
+            for losses in losses.values_mut() {
+                losses.proven.clear();
+            }
+        }
         *self.losses.lock().unwrap() = (losses.clone(), now, Instant::now());
         if let Some(limiters) = self.limiters.get() {
             limiters.note_losses(losses, now);

@@ -38,7 +38,7 @@ pub enum Mutant {
     BatchesEndWithLeader,
     /// The limiter treats single-use refresh tokens like material that is safe to send again.
     GrantsAreNotGuarded,
-    /// A refused grant counts as evidence that the issuer is healthy.
+    /// A refused grant counts as evidence that the issuer is healthy, and never as proof of a loss.
     RefusalsAreSuccesses,
     /// Each reader gets a place in the issuer's queue, however long that is.
     EveryReaderIsQueued,
@@ -63,7 +63,7 @@ impl Mutant {
         (Self::Replica(Defect::RestartsTicketTimers), 9),
         (Self::Replica(Defect::TrustsClockJumps), 12),
         (Self::Replica(Defect::NoJournal), 249),
-        (Self::Replica(Defect::NoTicketFencing), 469),
+        (Self::Replica(Defect::NoTicketFencing), 269),
         (Self::Replica(Defect::ResultsNeedOwnRaft), 17),
         (Self::FailuresNeverMove, 99),
         (Self::WaitingNeverMoves, 19),

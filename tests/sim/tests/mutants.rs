@@ -42,12 +42,12 @@ fn an_expiry_that_follows_a_wall_clock_is_caught() {
 
 #[test]
 fn a_result_under_a_replaced_ticket_is_caught() {
-    is_caught(Mutant::AcceptReplacedTicket, 40);
+    is_caught(Mutant::AcceptReplacedTicket, 35);
 }
 
 #[test]
 fn a_reassignment_that_does_not_wait_for_tickets_is_caught() {
-    is_caught(Mutant::ReassignWithoutWaiting, 0);
+    is_caught(Mutant::ReassignWithoutWaiting, 30);
 }
 
 #[test]
@@ -72,7 +72,7 @@ fn a_request_that_is_not_announced_is_caught() {
 
 #[test]
 fn an_answer_that_is_not_journalled_is_caught() {
-    is_caught(Mutant::CommitUnjournalled, 22);
+    is_caught(Mutant::CommitUnjournalled, 26);
 }
 
 #[test]
@@ -82,7 +82,7 @@ fn a_bundle_older_than_one_that_was_seen_is_caught() {
 
 #[test]
 fn a_token_that_other_replicas_do_not_know_is_caught() {
-    is_caught(Mutant::ServeUnsettled, 28);
+    is_caught(Mutant::ServeUnsettled, 22);
 }
 
 #[test]
@@ -102,7 +102,7 @@ fn stamps_by_the_leaders_own_wall_clock_are_caught() {
 
 #[test]
 fn a_replica_that_leaves_with_a_vote_that_is_needed_is_caught() {
-    is_caught(Mutant::LeaveBeforeCommit, 150);
+    is_caught(Mutant::LeaveBeforeCommit, 390);
 }
 
 #[test]
@@ -152,10 +152,10 @@ fn a_revocation_that_ends_the_newer_grant_is_caught() {
 
 #[test]
 fn an_event_that_is_dropped_is_caught() {
-    is_caught(Mutant::DropRefusedEvent, 3);
+    is_caught(Mutant::DropRefusedEvent, 2);
 }
 
 #[test]
 fn a_late_response_that_is_refused_is_caught() {
-    is_caught(Mutant::RefuseLateResponse, 22);
+    is_caught(Mutant::RefuseLateResponse, 36);
 }
