@@ -101,6 +101,8 @@ impl World {
         };
         self.begin_trouble(&limits, None);
         self.register_services(TENANTS[1]);
+        // A first token that nobody reads would wait behind the readers.
+        self.run_until_services_have_tokens();
 
         let per_second = self.replica_count();
         let factor = *[1.3, 2.0, 10.0].choose(&mut self.rng).unwrap();
@@ -242,6 +244,19 @@ impl World {
                 workload::register(&node, &keyring, id, endpoint, None).await;
             }
         });
+    }
+
+    /// The check of failover ends the run if that takes too long.
+    fn run_until_services_have_tokens(&mut self) {
+        loop {
+            let state = self.checks.newest();
+            let minted = state.credentials.values().filter(|c| c.value.is_some());
+            let minted = Vec::from_iter(minted.map(|credential| credential.id.provider));
+            if services().all(|id| minted.contains(&id)) {
+                return;
+            }
+            self.run_until(now() + 500);
+        }
     }
 
     /// Lets each of these users read once, at a random replica and evenly spread over `span_ms`.

@@ -69,7 +69,7 @@ impl LimitedClient {
         Some(limiters.for_issuer(host))
     }
 
-    /// The mint's place in the queue, which two mutants falsify.
+    /// The mint's place in the queue, which some mutants falsify.
     fn urgency(&self, mint: DueMint<'_>) -> (Priority, UnixMs) {
         match (self.mutant, mint.priority) {
             (Some(Mutant::ExpiringTokensWait), Priority::Scheduled) => (mint.priority, UnixMs(0)),
@@ -77,6 +77,9 @@ impl LimitedClient {
                 Priority::Scheduled,
                 mint.needed_by + Duration::from_secs(3_600),
             ),
+            (Some(Mutant::SuspectsProbe), _) if mint.requester.is_suspect => {
+                (Priority::Awaited, mint.needed_by)
+            }
             _ => (mint.priority, mint.needed_by),
         }
     }
