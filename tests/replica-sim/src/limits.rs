@@ -105,9 +105,7 @@ impl Minter for LimitedClient {
 
         let mut requester = mint.requester.clone();
         requester.risks_grant &= self.mutant != Some(Mutant::GrantsAreNotGuarded);
-        // A retry that has to fit into a grace period never waits for other probes.
-        requester.is_decisive_retry |=
-            requester.is_suspect && self.mutant == Some(Mutant::SuspectsProbe);
+        requester.is_suspect &= self.mutant != Some(Mutant::SuspectsProbe);
         let (priority, needed_by) = self.urgency(mint);
         let admission = limiter.admit_due(DueMint {
             requester: &requester,

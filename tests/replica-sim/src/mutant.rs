@@ -80,7 +80,7 @@ impl Mutant {
         (Self::EveryReaderIsQueued, 178),
         (Self::ExpiringTokensWait, 178),
         (Self::OldestReaderIsFirst, 178),
-        (Self::SuspectsProbe, 210),
+        (Self::SuspectsProbe, 338),
         (Self::OutagesNeverLast, 210),
     ];
 
