@@ -8,6 +8,7 @@ use evermint_core::client::ClientSecret;
 use evermint_core::cluster_ca::JoinTokenId;
 use evermint_core::cluster_issuer::{ChangeIssuer, IssuerKey};
 use evermint_core::command::*;
+use evermint_core::custody::Held;
 use evermint_core::id::*;
 use evermint_core::idempotency::{CallEnd, IdempotencyId};
 use evermint_core::keys::{self, Resealed, Rewrapped};
@@ -35,6 +36,7 @@ pub(super) const MAKERS: &[Maker] = &[
     change_signing_keys,
     change_profile,
     change_person,
+    change_custody,
     use_webhook,
     use_webhook,
     use_idempotency_key,
@@ -317,6 +319,24 @@ fn change_person(walk: &mut Walk<'_>) -> Option<Command> {
             expires_at,
         }),
     })
+}
+
+fn change_custody(walk: &mut Walk<'_>) -> Option<Command> {
+    let person = super::name(walk.rng.pick(&["ann", "bob"]));
+    let change = match walk.rng.below(4) {
+        0 => return Some(Command::RecordBackup(RecordBackup {})),
+        1 => CustodyChange::Suspend(person),
+        2 => CustodyChange::HandOver(person),
+        _ => CustodyChange::Resume,
+    };
+
+    let state = walk.state();
+    let mut objects = Vec::from_iter(state.people.keys().cloned().map(Held::Person));
+    objects.extend(state.clients.keys().copied().map(Held::Client));
+    objects.extend(state.sandboxes.keys().copied().map(Held::Sandbox));
+    objects.extend(state.webhooks.all.keys().copied().map(Held::Webhook));
+    objects.retain(|_| walk.rng.chance(700));
+    Some(Command::ChangeCustody(ChangeCustody { objects, change }))
 }
 
 fn use_webhook(walk: &mut Walk<'_>) -> Option<Command> {
