@@ -14,16 +14,17 @@ mod readers;
 
 use std::sync::Arc;
 
+use evermint_core::audit::Origin;
 use evermint_core::command::{Command, Proposal, RaiseFeatureLevel};
 use evermint_core::credential::Credential;
 use evermint_core::id::{CredentialId, CredentialKey, Name, RequestId};
 use evermint_core::mint::FailureClass;
+use evermint_core::person::CALLER_PREFIX;
 use evermint_core::secret::{DataKeyId, Sealed};
 use evermint_core::state::State;
 use evermint_core::time::{CalendarMs, UnixMs};
+use evermint_core::version::{Feature, LEVEL_MIN};
 use evermint_sim::rng::SeededRng;
-
-use evermint_core::version::LEVEL_MIN;
 
 use crate::coverage::Coverage;
 use crate::recording::Recording;
@@ -131,10 +132,24 @@ impl Walk<'_> {
     fn step_for(&mut self, command: Command) -> Step {
         let proposal = Proposal {
             request: RequestId(self.rng.id()),
-            by: None,
+            by: self.caller(),
             command,
         };
         (self.now, Some(proposal))
+    }
+
+    /// Often a person, who then holds the secrets that the command makes.
+    fn caller(&mut self) -> Option<Origin> {
+        if !self.state().has(Feature::Custody) || self.rng.chance(400) {
+            return None;
+        }
+        let people = self.state().people.values().cloned().collect();
+        let person = self.choose(people)?;
+        Some(Origin {
+            who: format!("{CALLER_PREFIX}{}", person.name),
+            login: person.changed_at,
+            ..cluster::origin()
+        })
     }
 
     fn restore(&mut self) {
