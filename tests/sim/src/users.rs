@@ -288,17 +288,19 @@ impl World {
         }
     }
 
-    /// A connection whose next keep-alive will find that its grant has ended.
+    /// A connection whose next mint will exchange the code of a login, or find that its grant has
+    /// ended.
     pub(crate) fn unsettled_user(&self) -> Option<String> {
         let unaware = self.consensus.state().connection_credentials().find(|c| {
+            let has_ended = stored_token(c).is_some_and(|token| {
+                self.spoiled.contains(&token.family) && !self.issuer.accepts(token)
+            });
             // A refused reusable grant stays due, because it is retried.
             c.due().is_some()
                 && !c.refresh.iter().any(|refresh| refresh.is_grant_refused())
-                && stored_token(c).is_some_and(|token| {
-                    self.spoiled.contains(&token.family) && !self.issuer.accepts(token)
-                })
+                && (has_ended || c.refresh.iter().any(|refresh| refresh.is_logging_in()))
         });
-        unaware.map(|c| format!("{} has not noticed the end of its grant", c.id))
+        unaware.map(|c| format!("{} has not tried its new or ended grant", c.id))
     }
 
     /// G23: at the end, the issuer accepts no grant of a deleted connection, unless that was
