@@ -12,7 +12,7 @@ use serde_json::json;
 use crate::files::{FileError, PublicFiles};
 use crate::variables::Variables;
 
-/// The path at which the agent exchanges the token in the file of [`GOOGLE_FILE`].
+/// The path at which the agent exchanges the token in Google's credentials file.
 pub const GOOGLE_EXCHANGE_PATH: &str = "/google/token";
 
 /// Names the first source of Google's libraries.
