@@ -430,7 +430,7 @@ impl Change<'_> {
 }
 
 impl Draft<'_> {
-    /// Gives this edited copy of `before` the servers that [`decide`] finds.
+    /// Gives this edited copy of `before` the servers that `decide` finds.
     pub fn decide(&mut self, before: &Self, supplied: &Supplied) -> Vec<(CredentialKey, Remark)> {
         if !self.stores_servers() {
             return Vec::new();
