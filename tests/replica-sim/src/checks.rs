@@ -162,6 +162,14 @@ impl World {
         }
     }
 
+    /// False if the original of a clone was removed from the cluster, and has stopped for good.
+    fn has_original(&self, clone: usize) -> bool {
+        let replica = self.machines[clone].evidence.replica;
+        self.machines
+            .iter()
+            .any(|machine| machine.host.index != clone && machine.evidence.replica == replica)
+    }
+
     fn check_state(&mut self, index: usize) {
         let machine = &mut self.machines[index];
         let Some(node) = machine.node().cloned() else {
@@ -177,7 +185,7 @@ impl World {
         machine.evidence.replica = Some(node.identity().0);
         machine.evidence.voters = node.status().voters;
         self.checks.digest = self.checks.digest.rotate_left(7) ^ (now() << 16) ^ position.0;
-        if machine.evidence.is_clone {
+        if machine.evidence.is_clone && self.has_original(index) {
             self.checks.violated_unless_fork_is_excused(
                 "G11",
                 format!("the clone on m{index} has started"),
