@@ -34,6 +34,7 @@ use crate::host::{note, now, real_time};
 use crate::issuer::TOKEN_LIFETIME_MS;
 use crate::narrowing::{is_refreshed_ahead, with_parent};
 use crate::process::Exit;
+use crate::scenarios::Scenario;
 use crate::workload::SANDBOX;
 use crate::world::{FAULTS_END_MS, Machine, World};
 
@@ -49,6 +50,10 @@ const PROGRESS_BOUND_MS: u64 = 10_000;
 
 /// How far the date of a healthy replica may be from real time.
 const DATE_ERROR_MAX_MS: u64 = 3_000;
+
+/// In an overload, the invariants of the whole state are checked only at every nth position. They
+/// encode thousands of users, for thousands of positions. Those of a step are always checked.
+const OVERLOAD_STRIDE: u64 = 16;
 
 static FIRST_PANIC: OnceLock<String> = OnceLock::new();
 
@@ -205,7 +210,12 @@ impl World {
             return;
         }
 
-        let mut result = invariant::check(&state);
+        let mut result = Ok(());
+        if Scenario::for_seed(self.seed) != Scenario::Overload
+            || position.0.is_multiple_of(OVERLOAD_STRIDE)
+        {
+            result = invariant::check(&state);
+        }
         let is_next_step = before.meta.position.0 + 1 == position.0
             && !History::from_state(&before).conflicts_with(&History::from_state(&state));
         if is_next_step {
