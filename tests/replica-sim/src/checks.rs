@@ -48,6 +48,9 @@ const SETTLE_MS: u64 = 8_000;
 /// G14: the longest pause of writes, and the time within which a failed replica loses its shards.
 const PROGRESS_BOUND_MS: u64 = 10_000;
 
+/// The time for one mint, with its ticket and its commit.
+const MINT_BOUND_MS: u64 = 2_000;
+
 /// How far the date of a healthy replica may be from real time.
 const DATE_ERROR_MAX_MS: u64 = 3_000;
 
@@ -99,6 +102,8 @@ pub struct Checks {
     states: BTreeMap<Position, Arc<State>>,
     /// The end of the last fault, other than a blocked issuer.
     disturbed_until: u64,
+    /// When [`World::check_progress`] last saw each grant in doubt.
+    in_doubt_at: BTreeMap<ProviderId, u64>,
     /// Depends on when each replica reached each state.
     digest: u64,
 }
@@ -375,7 +380,7 @@ impl World {
     }
 
     /// G14: the machine `index` has had `fault` from `since` on, and all others are healthy.
-    pub fn check_progress(&self, fault: Fault, index: usize, since: u64) {
+    pub fn check_progress(&mut self, fault: Fault, index: usize, since: u64) {
         let state = self.checks.newest();
         let replica = self.machines[index].evidence.replica;
         if now() > since + PROGRESS_BOUND_MS
@@ -407,6 +412,12 @@ impl World {
                 .any(|refresh| refresh.lost.is_some());
             // An owner that cannot send its result leaves a doubt, as one that is killed does.
             if is_in_doubt && fault == Fault::NoConnectionsOut {
+                self.checks.in_doubt_at.insert(id.provider, now());
+                continue;
+            }
+            // A narrowed token gets the ticket only after the retry of its parent.
+            let in_doubt_at = self.checks.in_doubt_at.get(&id.provider);
+            if credential.is_derived() && in_doubt_at.is_some_and(|at| now() < at + MINT_BOUND_MS) {
                 continue;
             }
             if is_in_doubt
