@@ -4,6 +4,7 @@
 //! excuses these checks:
 //!
 //! - Each state satisfies the [invariants](invariant) of the state machine, and nothing panics.
+//!   An overload checks only [a sample](OVERLOAD_STRIDE) of its states.
 //! - *Last copy:* repair never discards the last copy of an acknowledged write.
 //! - *Majority:* a minority never stops a healthy majority.
 //! - *Journal:* an intact journal knows every request that was sent, and every response whose
