@@ -1,6 +1,7 @@
 """The steps that change the routes of the provider `llm`, whose key belongs to a company's gateway."""
 
 import json
+import re
 import sys
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -86,6 +87,17 @@ def decide_on_vendor(world):
     world.run(f"provider update llm --config=allow_vendor_hosts={json.dumps(allows)}")
     world.routing.allow_vendor_hosts = allows
     check_destinations(world)
+
+
+def without_added_server(world, exported):
+    """Only a setting can keep a gateway's key without routes from the vendor in another cluster, so an export adds one."""
+    routing = world.routing
+    if routing.targets or routing.last_target == VENDOR or routing.allow_vendor_hosts is not None:
+        return exported
+
+    setting = f"server.MODEL_KEY: https://{world.hosts[routing.last_target].address}"
+    check("a secret reaches only its listed destinations", setting in exported, exported)
+    return re.sub(rf" *config:\n *{re.escape(setting)}\n", "", exported)
 
 
 def check_destinations(world):

@@ -5,7 +5,7 @@ import json
 from deployment import SIZE
 from issuer import new_secret
 from reports import exists
-from routes import decide_on_vendor, delete_routes, set_route
+from routes import decide_on_vendor, delete_routes, set_route, without_added_server
 from rules import check
 from world import APPLIED, PENDING, REJECTED, WRONG_USAGE, Holder
 
@@ -261,7 +261,7 @@ def withdraw_secrets(world):
 
 
 def apply_export(world):
-    exported = world.run("export")[0].stdout
+    exported = without_added_server(world, world.run("export")[0].stdout)
     world.run("diff -f -", stdin=exported)
     world.run_without_effect("apply -f -", stdin=exported)
 
