@@ -16,6 +16,9 @@ from replicas import Replica, wait_for
 PROGRAM = os.environ["EVERMINT_BIN"]
 SIZE = 3
 
+# A UDP socket for each port of this process. They keep other walks from taking the port of a stopped replica.
+reservations = []
+
 
 def free_ports(count):
     """Ports below the ephemeral range, so that no outgoing connection takes one while its replica restarts."""
@@ -23,6 +26,9 @@ def free_ports(count):
     while len(ports) < count:
         port = random.randrange(10_000, 32_000)
         with suppress(OSError), socket.create_server(("127.0.0.1", port)):
+            reservation = socket.socket(type=socket.SOCK_DGRAM)
+            reservation.bind(("127.0.0.1", port))
+            reservations.append(reservation)
             ports.add(port)
     return list(ports)
 
