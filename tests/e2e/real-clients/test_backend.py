@@ -239,6 +239,7 @@ def test_keys_survive_a_new_encryption_key_and_a_restore(product):
 
     for user in ("ann", "bob"):
         with backend.sandbox(["own-openai"], user=user, agent_url=AGENT) as task:
+            wait_for("the resumed agent has logged in", lambda: "secret-unchecked" not in list_models(task.environment))
             assert json.loads(list_models(task.environment)) == {"owner": user, "number": 1}
 
 
