@@ -1,3 +1,5 @@
+from contextlib import ExitStack
+
 import pytest
 from kubernetes import Cluster
 from support import Shell
@@ -8,6 +10,13 @@ def shell(tmp_path):
     shell = Shell(tmp_path)
     yield shell
     shell.close()
+
+
+@pytest.fixture
+def servers():
+    """Closes the mocks that a test enters into it, so that a later test can have their ports."""
+    with ExitStack() as stack:
+        yield stack
 
 
 @pytest.fixture(scope="module")

@@ -145,12 +145,12 @@ def test_the_replicas_of_compose_serve_and_mint_through_a_restart_and_a_replacem
     assert issuer.reused == []
 
 
-def test_the_task_of_the_sandbox_example_gets_out_only_through_the_agent(shell):
+def test_the_task_of_the_sandbox_example_gets_out_only_through_the_agent(shell, servers):
     class GitHub(MockHandler):
         def do_GET(self):
             self.reply(200, "accepted" if self.headers["authorization"] == "Bearer made-up-token" else "refused")
 
-    MockServer((HOST, 443), GitHub, shell.directory / "mock")
+    servers.enter_context(MockServer((HOST, 443), GitHub, shell.directory / "mock"))
     shell.run(f"""cp -r {ROOT}/deploy/examples/sandbox .; cd sandbox; cp ../mock-ca.crt ca.crt
         evermint cluster init --kek-out kek --admin-token-out admin""")
     enter = f"""cd sandbox

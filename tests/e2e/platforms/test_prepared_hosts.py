@@ -143,9 +143,9 @@ def start_agent_of_the_compose_example(cluster):
     return workload.Calls(shell, "task", cluster.issuer, "crm")
 
 
-def test_no_call_fails_while_each_host_is_switched_off_and_replaced(cluster):
+def test_no_call_fails_while_each_host_is_switched_off_and_replaced(cluster, servers):
     shell = cluster.shell
-    api = workload.start_api(HOST, shell.directory / "mock", cluster.issuer)
+    servers.enter_context(workload.start_api(HOST, shell.directory / "mock", cluster.issuer))
     programs = [start_agent_of_the_guide(cluster), start_agent_of_the_compose_example(cluster)]
 
     for host in "abc":
@@ -169,7 +169,6 @@ def test_no_call_fails_while_each_host_is_switched_off_and_replaced(cluster):
 
     shell.processes[-2].terminate()
     shell.run("podman ps --quiet --filter name=sandbox | xargs podman rm --force --time 0")
-    api.shutdown()
 
 
 def test_one_address_of_three_gets_a_warning_with_the_whole_list(cluster):
