@@ -441,18 +441,13 @@ impl World {
 
     /// While the cluster is otherwise healthy, no token expires if one replica reaches its issuer.
     fn check_failover(&mut self) {
-        let state = self.checks.newest();
-        let cluster_time = self.cluster_time();
-        let mut members = state.replicas.keys();
-        if members.all(|replica| state.is_draining(*replica, cluster_time)) {
-            self.checks.disturb_until(now());
-        }
-
         let due_at = now().saturating_sub(TOKEN_LIFETIME_MS / 2);
         if due_at < self.checks.disturbed_until + SETTLE_MS {
             return;
         }
 
+        let state = self.checks.newest();
+        let cluster_time = self.cluster_time();
         let issuers = self.deployment.issuers.lock();
         for credential in state.credentials.values() {
             let refresh = credential.refresh.as_ref().unwrap();

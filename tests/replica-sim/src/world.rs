@@ -33,10 +33,6 @@ pub const FAULTS_END_MS: u64 = 42_000;
 /// time.
 const RECOVERY_MS: u64 = 50_000;
 
-/// How long a replica gets no tickets after its removal was refused. If two operators remove the last
-/// two replicas at once, no other one can mint meanwhile.
-const DRAIN_MS: u64 = 60_000;
-
 /// The leader corrects a cluster clock that is ahead once it has led for a few seconds.
 const CORRECTION_MS: u64 = 7_000;
 
@@ -262,19 +258,11 @@ impl World {
                 .since(UnixMs::from_wall_clock(host::real_time()))
                 .as_secs()
                 > 0;
-            let correction_ms = if has_jumped { CORRECTION_MS } else { 0 };
-            let drain_ms = if self.were_all_drained() { DRAIN_MS } else { 0 };
-            if waited >= RECOVERY_MS + correction_ms + drain_ms {
+            if waited >= RECOVERY_MS + if has_jumped { CORRECTION_MS } else { 0 } {
                 self.check_grants_survived();
                 checks::violated("liveness", problem);
             }
         }
-    }
-
-    fn were_all_drained(&self) -> bool {
-        let state = self.checks.newest();
-        let mut members = state.replicas.keys();
-        members.all(|replica| state.meta.draining.contains_key(replica))
     }
 
     pub fn happens_every(&mut self, interval_ms: u32) -> bool {
