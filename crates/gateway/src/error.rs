@@ -224,7 +224,9 @@ impl From<Refusal> for Error {
             Refusal::NoClusterCa => Reason::NoClusterCa,
             Refusal::OtherWorkspace => Reason::OtherWorkspace,
             Refusal::TicketOutstanding => Reason::TicketOutstanding,
-            Refusal::HoldsGrants { .. } | Refusal::SingleVoter => Reason::Refused,
+            Refusal::HoldsGrants { .. } | Refusal::SingleVoter | Refusal::LastReplica => {
+                Reason::Refused
+            }
             Refusal::NoClientSecret => Reason::NoClientSecret,
             Refusal::NotRevocable(_) => Reason::NotRevocable,
             Refusal::GrantAtStake(_) => Reason::GrantAtStake,

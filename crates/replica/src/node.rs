@@ -382,8 +382,7 @@ impl Node {
     /// vote. Its id is never used again; to join again, it needs an empty data directory.
     ///
     /// # Errors
-    /// [`Error::Refused`] if there is no such replica or a condition of `removal` fails,
-    /// [`Error::Config`] if it is the last one,
+    /// [`Error::Refused`] if it is unknown or the last one, or if a condition of `removal` fails,
     /// [`Error::NoMajority`] if too few of the others answer, [`Error::Propose`] if no leader does,
     /// [`Error::StillMints`] if its mints take longer, and [`Error::StillVotes`] if the replica was
     /// removed, but its vote is still needed.
@@ -417,11 +416,9 @@ impl Node {
     }
 
     fn check_removal(&self, removal: &RemoveReplica) -> Result<(), Error> {
+        // Refusals that no option overrides come first.
         let state = self.state();
-        if state.replicas.len() == 1 && state.replicas.contains_key(&removal.replica) {
-            let problem = "the last replica of a cluster cannot be removed";
-            return Err(Error::Config(problem.to_owned()));
-        }
+        evermint_core::removal::check(&state, &RemoveReplica::unconditional(removal.replica))?;
         members::may_remove(&self.0.local, removal.replica)?;
         Ok(evermint_core::removal::check(&state, removal)?)
     }

@@ -268,6 +268,9 @@ pub enum Refusal {
          replica first, or add --allow-single-voter"
     )]
     SingleVoter,
+    /// The cluster has no other replica, or all others are being removed.
+    #[error("the last replica of a cluster cannot be removed; add another one first")]
+    LastReplica,
 }
 
 /// Kinds of objects.

@@ -8,10 +8,10 @@ use crate::credential::Credential;
 use crate::id::ReplicaId;
 use crate::state::State;
 
-/// Checks the conditions that `command` has.
+/// Checks that another replica remains, and the conditions that `command` has.
 ///
 /// # Errors
-/// [`Refusal::SingleVoter`] and [`Refusal::HoldsGrants`].
+/// [`Refusal::LastReplica`], [`Refusal::SingleVoter`] and [`Refusal::HoldsGrants`].
 pub fn check(state: &State, command: &RemoveReplica) -> Result<(), Refusal> {
     let replica = command.replica;
     if !state.replicas.contains_key(&replica) {
@@ -19,6 +19,10 @@ pub fn check(state: &State, command: &RemoveReplica) -> Result<(), Refusal> {
     }
 
     let (chosen, members) = (&state.meta.voters, state.replicas.len());
+    if members == 1 {
+        return Err(Refusal::LastReplica);
+    }
+
     let still_chosen = chosen.len() - usize::from(chosen.contains(&replica));
     if command.keeps_voters
         && has_several_voters(chosen.len(), members)

@@ -318,7 +318,7 @@ async fn the_last_replica_cannot_be_removed() {
         .1
         .remove_replica(None, RemoveReplica::unconditional(ReplicaId(1)))
         .await;
-    assert!(matches!(refused, Err(Error::Config(_))));
+    assert!(matches!(refused, Err(Error::Refused(Refusal::LastReplica))));
 }
 
 #[tokio::test(flavor = "multi_thread")]

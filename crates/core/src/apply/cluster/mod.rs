@@ -149,6 +149,12 @@ impl Tx<'_> {
             return changed(false);
         }
 
+        // Concurrent removals have to leave a replica that mints, also if they are refused later.
+        let is_leaving = |id: &ReplicaId| *id == replica || self.state.is_draining(*id, now);
+        if self.state.has(Feature::Custody) && self.state.replicas.keys().all(is_leaving) {
+            return Err(Refusal::LastReplica);
+        }
+
         if !self.state.is_draining(replica, now) {
             self.audit_change("drain-replica", replica);
         }
@@ -159,7 +165,10 @@ impl Tx<'_> {
 
     /// Removes a replica from the state. Its tickets stay until the leader expires them.
     pub(super) fn remove_replica(&mut self, command: &RemoveReplica) -> Outcome {
-        crate::removal::check(self.state, command)?;
+        if self.state.has(Feature::Custody) {
+            crate::removal::check(self.state, command)?;
+        }
+
         let replica = command.replica;
         let removed = self.state.replicas.remove(&replica).is_some();
         if removed {

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use evermint_core::command::{Command, DrainReplica, Refusal, RemoveReplica};
+use evermint_core::command::{Command, DrainReplica, Refusal, RegisterReplica, RemoveReplica};
 use evermint_core::doubt::answers_owed;
 use evermint_core::encoding::encode;
+use evermint_core::id::{InstallationId, ReplicaId};
 use evermint_core::mint::FailureClass;
 use evermint_core::strategy::ReplayPolicy;
 use evermint_core::time::UnixMs;
@@ -21,6 +22,15 @@ fn minting_late(w: &mut World) -> UnixMs {
     w.wait(3_510_000);
     w.done(w.claim(2));
     w.token().value.as_ref().unwrap().expires_at.unwrap()
+}
+
+fn add_replica(w: &mut World) -> ReplicaId {
+    w.done(Command::RegisterReplica(RegisterReplica {
+        installation: InstallationId(2),
+        peer_address: "b:1".to_owned(),
+        api_address: "http://b:2".to_owned(),
+    }));
+    ReplicaId(2)
 }
 
 fn due(w: &World) -> UnixMs {
@@ -86,6 +96,7 @@ fn the_retry_comes_before_the_expiry_when_no_journal_can_bring_the_answer() {
     for level in [FEATURE_LEVEL, Feature::EarlyRetries.level() - 1] {
         for (n, (history, is_lost)) in histories.into_iter().enumerate() {
             let mut w = World::at_level(level, ReplayPolicy::Strict);
+            add_replica(&mut w);
             let expiry = minting_late(&mut w);
             for command in history(&w) {
                 w.done(command);
@@ -145,6 +156,7 @@ fn a_replica_stays_while_its_journal_may_have_the_only_refresh_token() {
     for replay in [ReplayPolicy::Strict, ReplayPolicy::Safe] {
         for (n, (history, holds_grant)) in histories.into_iter().enumerate() {
             let mut w = World::new(replay);
+            add_replica(&mut w);
             w.mint(1, "rt-1");
             history(&mut w);
 
@@ -212,6 +224,7 @@ fn below_level_3_a_doubt_is_stored_and_timed_as_older_replicas_do() {
 #[test]
 fn a_drained_replica_settles_its_ticket_and_gets_no_other_for_a_while() {
     let mut w = World::new(ReplayPolicy::Strict);
+    add_replica(&mut w);
     w.done(w.claim(1));
     let (replica, for_ms) = (REPLICA, 60_000);
     w.done(Command::DrainReplica(DrainReplica { replica, for_ms }));
@@ -223,4 +236,27 @@ fn a_drained_replica_settles_its_ticket_and_gets_no_other_for_a_while() {
     assert_eq!(w.propose(w.claim(2)), Err(Refusal::NotOwner));
     w.wait(for_ms);
     w.done(w.claim(2));
+}
+
+#[test]
+fn when_all_replicas_are_removed_at_once_the_last_one_stays_and_mints() {
+    let for_ms = 60_000;
+    let drain = |replica| Command::DrainReplica(DrainReplica { replica, for_ms });
+    let remove = |replica| Command::RemoveReplica(RemoveReplica::unconditional(replica));
+    let mut w = World::new(ReplayPolicy::Strict);
+    let other = add_replica(&mut w);
+
+    w.done(drain(other));
+    assert_eq!(w.propose(drain(REPLICA)), Err(Refusal::LastReplica));
+    w.mint(1, "rt-1");
+
+    // After the other removal was interrupted, this one is allowed.
+    w.wait(for_ms);
+    w.done(drain(REPLICA));
+    w.wait(for_ms);
+
+    // Both proposals arrive after their drains have ended.
+    w.done(remove(other));
+    assert_eq!(w.propose(remove(REPLICA)), Err(Refusal::LastReplica));
+    assert!(w.state.replicas.contains_key(&REPLICA));
 }
