@@ -115,12 +115,12 @@ struct Stored {
 #[derive(Debug, thiserror::Error)]
 pub enum JournalError {
     /// The directory or a file cannot be read.
-    #[error("cannot read the mint journal {path}: {source}")]
+    #[error("cannot read the mint journal {path}: {cause}")]
     Read {
         /// The directory or file that failed.
         path: PathBuf,
         /// The error of the operating system.
-        source: io::Error,
+        cause: io::Error,
     },
     /// A file has a format that this version does not know.
     #[error(
@@ -445,7 +445,7 @@ fn is_disk_full(error: &io::Error) -> bool {
 /// Returns a function for `map_err` that reports an IO error at `path`.
 fn unreadable(path: &Path) -> impl FnOnce(io::Error) -> JournalError + use<> {
     let path = path.to_owned();
-    move |source| JournalError::Read { path, source }
+    move |cause| JournalError::Read { path, cause }
 }
 
 /// Reads the entries in `dir`, and returns whether the directory existed and all files in it were

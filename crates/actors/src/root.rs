@@ -60,7 +60,7 @@ pub enum StartError {
     Journal(#[from] JournalError),
     /// The actor system failed.
     #[error("cannot start the actors: {0}")]
-    Actors(#[from] SpawnErr),
+    Actors(SpawnErr),
 }
 
 /// The running actors of a replica.
@@ -108,7 +108,8 @@ impl Tree {
             mint::blocked(&*explained.upgrade()?, id)
         }));
 
-        let (root, ended) = RootActor::spawn(None, RootActor, Arc::clone(&app)).await?;
+        let spawned = RootActor::spawn(None, RootActor, Arc::clone(&app)).await;
+        let (root, ended) = spawned.map_err(StartError::Actors)?;
 
         // Report a failing journal, because this replica cannot mint without one.
         let watched = Arc::clone(&app);

@@ -17,12 +17,12 @@ pub enum Error {
         problem: String,
     },
     /// The address is in use or does not exist on this machine.
-    #[error("cannot listen on {address}: {source}")]
+    #[error("cannot listen on {address}: {cause}")]
     Listen {
         /// As configured for the listener.
         address: SocketAddr,
         /// The error of the operating system.
-        source: std::io::Error,
+        cause: std::io::Error,
     },
     /// The state directory cannot be used, or a file in it is damaged.
     #[error(transparent)]
@@ -39,12 +39,12 @@ pub enum Error {
     #[error("the cluster refuses the sandbox: {}", .0.message)]
     Refused(PermanentError),
     /// The command cannot be started.
-    #[error("cannot run {command:?}: {source}")]
+    #[error("cannot run {command:?}: {cause}")]
     Command {
         /// The program.
         command: String,
         /// The error of the operating system.
-        source: std::io::Error,
+        cause: std::io::Error,
     },
 }
 

@@ -170,9 +170,9 @@ pub async fn run(
         !name.starts_with(OWN_PREFIX) && !removed.contains(name)
     });
 
-    let child = child.spawn().map_err(|source| Error::Command {
+    let child = child.spawn().map_err(|cause| Error::Command {
         command: program.clone(),
-        source,
+        cause,
     })?;
     let pid = Pid::from_child(&child);
     Ok(signals.supervise(pid, pid).await)

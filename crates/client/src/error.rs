@@ -16,7 +16,7 @@ pub enum Error {
     /// No endpoint serves, and one of them refuses. Somebody may have to correct the configuration;
     /// the client keeps trying.
     #[error("refused: {0}")]
-    Refused(#[from] PermanentError),
+    Refused(PermanentError),
     /// No endpoint answered: try again.
     #[error("no answer: {0}")]
     Unanswered(String),
@@ -31,6 +31,12 @@ impl Error {
             setting,
             problem: problem.to_string(),
         }
+    }
+}
+
+impl From<PermanentError> for Error {
+    fn from(error: PermanentError) -> Self {
+        Self::Refused(error)
     }
 }
 

@@ -169,11 +169,11 @@ pub fn enter(dir: &Path, addresses: &[SocketAddr], command: &[String], warn: War
     };
 
     // A successful `exec` closes the stream, so the command never has it.
-    let source = Command::new(program).args(arguments).envs(variables).exec();
+    let cause = Command::new(program).args(arguments).envs(variables).exec();
     send_socket(&stream, None).ok();
     Error::Agent(evermint_agent::Error::Command {
         command: program.clone(),
-        source,
+        cause,
     })
 }
 

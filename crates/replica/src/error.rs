@@ -56,14 +56,14 @@ pub enum Error {
          --data-dir NEW_DIR` saves what is intact (\"A damaged replica\" in \
          docs/guides/troubleshooting.md)"
     )]
-    Damaged(#[from] Damage),
+    Damaged(Damage),
     /// Check the disk, the network or the permissions.
-    #[error("{what}: {source}")]
+    #[error("{what}: {cause}")]
     Io {
         /// The operation that failed.
         what: String,
         /// The error of the system.
-        source: std::io::Error,
+        cause: std::io::Error,
     },
     /// Run the same version on all replicas, and let this one join again with an empty data
     /// directory.
@@ -145,7 +145,7 @@ pub enum Error {
     VotersMissing(String),
     /// The command was refused: nothing was changed.
     #[error("refused: {0}")]
-    Refused(#[from] Refusal),
+    Refused(Refusal),
     /// Try again later.
     #[error(transparent)]
     Propose(#[from] ProposeError),
@@ -157,7 +157,7 @@ pub enum Error {
 impl Error {
     pub(crate) fn io(what: impl Into<String>) -> impl FnOnce(std::io::Error) -> Self {
         let what = what.into();
-        move |source| Self::Io { what, source }
+        move |cause| Self::Io { what, cause }
     }
 }
 
@@ -184,13 +184,25 @@ impl From<evermint_seal::Error> for Error {
     }
 }
 
+impl From<Damage> for Error {
+    fn from(damage: Damage) -> Self {
+        Self::Damaged(damage)
+    }
+}
+
+impl From<Refusal> for Error {
+    fn from(refusal: Refusal) -> Self {
+        Self::Refused(refusal)
+    }
+}
+
 impl From<StoreError> for Error {
     fn from(error: StoreError) -> Self {
         match error {
             StoreError::InUse(path) => Self::InUse(path),
             StoreError::Newer(newer) => Self::Newer(newer),
             StoreError::Damaged(damage) => Self::Damaged(damage),
-            StoreError::Io { what, source } => Self::Io { what, source },
+            StoreError::Io { what, cause } => Self::Io { what, cause },
         }
     }
 }

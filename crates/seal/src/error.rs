@@ -8,12 +8,12 @@ use evermint_core::secret::DataKeyId;
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The KEK file cannot be read.
-    #[error("cannot read the KEK from {path}: {source}")]
+    #[error("cannot read the KEK from {path}: {cause}")]
     KekFile {
         /// The file.
         path: PathBuf,
         /// The error of the operating system.
-        source: std::io::Error,
+        cause: std::io::Error,
     },
     /// The KEK file is readable by its group or by others.
     #[error(

@@ -46,9 +46,9 @@ impl Kek {
     /// # Errors
     /// [`Error::KekFile`], [`Error::KekFileOpen`] or [`Error::KekMalformed`].
     pub fn from_file(path: &Path, access: FileAccess) -> Result<Self, Error> {
-        let unreadable = |source| Error::KekFile {
+        let unreadable = |cause| Error::KekFile {
             path: shown(path).into(),
-            source,
+            cause,
         };
         let file = File::open(path).map_err(unreadable)?;
 

@@ -58,7 +58,8 @@ pub fn server_config(
     };
     let verifier = verifier.map_err(unusable)?;
     let mut config = ServerConfig::builder_with_provider(server_provider())
-        .with_protocol_versions(&[&TLS13])?
+        .with_protocol_versions(&[&TLS13])
+        .map_err(Error::Tls)?
         .with_client_cert_verifier(verifier)
         .with_cert_resolver(Arc::new(SingleCertAndKey::from(identity)));
     config.alpn_protocols = vec![H2.to_vec()];
@@ -76,7 +77,8 @@ pub fn client_config(
     identity: Option<Arc<CertifiedKey>>,
 ) -> Result<ClientConfig, Error> {
     let builder = ClientConfig::builder_with_provider(provider())
-        .with_protocol_versions(&[&TLS13])?
+        .with_protocol_versions(&[&TLS13])
+        .map_err(Error::Tls)?
         .dangerous()
         .with_custom_certificate_verifier(servers);
     let mut config = match identity {

@@ -6,12 +6,12 @@ use std::path::PathBuf;
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The file cannot be read; check its path and permissions.
-    #[error("cannot read {}: {source}", path.display())]
+    #[error("cannot read {}: {cause}", path.display())]
     Read {
         /// The file.
         path: PathBuf,
         /// The error of the operating system.
-        source: std::io::Error,
+        cause: std::io::Error,
     },
     /// The content of the file is wrong.
     #[error("{} {problem}", path.display())]
@@ -23,7 +23,7 @@ pub enum Error {
     },
     /// The certificate does not match its key, or is not supported.
     #[error("cannot use the certificate with its key: {0}")]
-    Tls(#[from] rustls::Error),
+    Tls(rustls::Error),
     /// The CA certificates are missing or invalid.
     #[error("cannot use the CA certificates: {0}")]
     Authorities(String),

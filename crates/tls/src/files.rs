@@ -142,9 +142,9 @@ async fn reload(
         tokio::time::sleep(RELOAD_EVERY).await;
         let paths = files.clone();
         let reading = external_file::access(&files.certificate, move || paths.read()).await;
-        let hung = |source| Error::Read {
+        let hung = |cause| Error::Read {
             path: files.certificate.clone(),
-            source,
+            cause,
         };
 
         let mut is_in_use = false;
@@ -202,8 +202,8 @@ fn wrong(path: &Path, problem: &Problem) -> Error {
 }
 
 fn read(path: &Path) -> Result<Zeroizing<Vec<u8>>, Error> {
-    evermint_files::read(path, CERTIFICATES_MAX).map_err(|source| Error::Read {
+    evermint_files::read(path, CERTIFICATES_MAX).map_err(|cause| Error::Read {
         path: shown(path).into(),
-        source,
+        cause,
     })
 }

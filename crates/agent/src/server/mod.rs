@@ -408,5 +408,5 @@ pub(crate) fn bind(address: SocketAddr) -> Result<(TcpListener, SocketAddr), Err
         let address = socket.local_addr()?;
         Ok((socket.listen(BACKLOG)?, address))
     };
-    bind().map_err(|source| Error::Listen { address, source })
+    bind().map_err(|cause| Error::Listen { address, cause })
 }

@@ -239,12 +239,12 @@ impl EnterArgs {
                     Error::Agent(
                         ref error @ evermint_agent::Error::Command {
                             ref command,
-                            ref source,
+                            ref cause,
                         },
                     ) => {
                         let hidden =
                             "if --isolate hides the program or its files, add them with --read";
-                        let advice = match remedy_for_command(command, source) {
+                        let advice = match remedy_for_command(command, cause) {
                             Some(remedy) => format!("{remedy}; {hidden}"),
                             None => hidden.to_owned(),
                         };

@@ -359,10 +359,9 @@ pub(super) fn explained(error: Error) -> anyhow::Error {
         }
         // Nothing points to the sandbox's token.
         Error::NotReady { .. } | Error::Refused(_) => return anyhow::anyhow!("{error}"),
-        Error::Command { command, source } => match remedy_for_command(command, source) {
+        Error::Command { command, cause } => match remedy_for_command(command, cause) {
             Some(remedy) => remedy,
-            // Its text has the cause already.
-            None => return anyhow::anyhow!("{error}"),
+            None => return error.into(),
         },
     };
     advised(error.to_string(), advice)

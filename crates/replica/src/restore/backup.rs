@@ -56,7 +56,7 @@ pub enum BackupError {
     Damaged(String),
     /// The file cannot be read.
     #[error("cannot read the backup: {0}")]
-    Io(#[from] io::Error),
+    Io(io::Error),
 }
 
 /// What a backup records about its cluster, besides the state.
@@ -188,7 +188,8 @@ fn frame(file: &mut impl Read) -> Result<Vec<u8>, BackupError> {
         return Err(BackupError::Damaged(format!("a part of {len} bytes")));
     }
     let mut bytes = Vec::new();
-    let read = file.take(len.into()).read_to_end(&mut bytes)?;
+    let mut frame = file.take(len.into());
+    let read = frame.read_to_end(&mut bytes).map_err(BackupError::Io)?;
     if read == len as usize {
         Ok(bytes)
     } else {
@@ -199,7 +200,7 @@ fn frame(file: &mut impl Read) -> Result<Vec<u8>, BackupError> {
 fn ended(error: io::Error) -> BackupError {
     match error.kind() {
         io::ErrorKind::UnexpectedEof => BackupError::Damaged("the file ends too early".to_owned()),
-        _ => error.into(),
+        _ => BackupError::Io(error),
     }
 }
 

@@ -219,7 +219,7 @@ async fn write_checkpoint(
             .await
             .map_err(|e| Damage::new("checkpoint", e.to_string()))?
         {
-            Err(StoreError::Io { source, .. }) if is_shortage(&source) => {
+            Err(StoreError::Io { cause, .. }) if is_shortage(&cause) => {
                 tokio::time::sleep(FULL_RETRY_INTERVAL).await
             }
             result => return result,

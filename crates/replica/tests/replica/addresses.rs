@@ -180,3 +180,15 @@ async fn a_new_disk_replaces_a_replica_at_the_address_to_which_it_had_moved() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_address_in_use_is_reported_with_its_cause_once() {
+    let home = Home::new();
+    let _other = std::net::TcpListener::bind(home.address).unwrap();
+
+    let error = Node::start(home.config()).await.err().unwrap();
+
+    assert!(error.to_string().contains("in use"), "{error}");
+    // Commands print an error together with its sources.
+    assert!(std::error::Error::source(&error).is_none());
+}

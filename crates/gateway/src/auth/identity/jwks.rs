@@ -125,10 +125,10 @@ pub(crate) enum KeyFetchError {
     /// A request failed, as [`Web`] describes it.
     #[error("{0}")]
     Request(String),
-    #[error("{url} returned an invalid provider configuration: {source}")]
+    #[error("{url} returned an invalid provider configuration: {cause}")]
     InvalidConfiguration {
         url: String,
-        source: serde_json::Error,
+        cause: serde_json::Error,
     },
     #[error("{url} describes another issuer")]
     OtherIssuer { url: String },
@@ -289,10 +289,10 @@ impl Keys {
         let url = format!("{issuer}/.well-known/openid-configuration");
         let discovery = self.web.get(&url).await.map_err(KeyFetchError::Request)?;
         let discovery: OpenIdConfiguration =
-            serde_json::from_slice(&discovery).map_err(|source| {
+            serde_json::from_slice(&discovery).map_err(|cause| {
                 KeyFetchError::InvalidConfiguration {
                     url: url.clone(),
-                    source,
+                    cause,
                 }
             })?;
         if discovery.issuer != self.issuer {

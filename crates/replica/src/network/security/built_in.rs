@@ -198,7 +198,7 @@ impl BuiltIn {
         let mut roots = RootCertStore::empty();
         for ca in trusted_cas {
             let ca = CertificateDer::from(ca.to_vec());
-            roots.add(ca).map_err(evermint_tls::Error::from)?;
+            roots.add(ca).map_err(evermint_tls::Error::Tls)?;
         }
         let signer = trusted_cas
             .first()
@@ -301,7 +301,7 @@ fn identity_of(
     chain.extend(ca.cloned());
     let key = PrivateKeyDer::Pkcs8(key.serialize_der().into());
     let identity = CertifiedKey::from_der(chain, key, &provider());
-    Ok(Arc::new(identity.map_err(evermint_tls::Error::from)?))
+    Ok(Arc::new(identity.map_err(evermint_tls::Error::Tls)?))
 }
 
 fn unusable(error: rcgen::Error) -> Error {

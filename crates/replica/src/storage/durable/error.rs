@@ -33,26 +33,32 @@ pub enum StoreError {
     #[error(transparent)]
     Newer(#[from] Newer),
     #[error("damaged: {0}")]
-    Damaged(#[from] Damage),
-    #[error("{what}: {source}")]
-    Io { what: String, source: io::Error },
+    Damaged(Damage),
+    #[error("{what}: {cause}")]
+    Io { what: String, cause: io::Error },
 }
 
 impl StoreError {
     pub(crate) fn io(what: impl Into<String>) -> impl FnOnce(io::Error) -> Self {
         let what = what.into();
-        move |source| Self::Io { what, source }
+        move |cause| Self::Io { what, cause }
     }
 
     pub(super) fn sled(record: impl Into<String>) -> impl FnOnce(sled::Error) -> Self {
         let record = record.into();
         move |error| match error {
-            sled::Error::Io(source) => Self::Io {
+            sled::Error::Io(cause) => Self::Io {
                 what: record,
-                source,
+                cause,
             },
             other => Self::Damaged(Damage::new(record, other.to_string())),
         }
+    }
+}
+
+impl From<Damage> for StoreError {
+    fn from(damage: Damage) -> Self {
+        Self::Damaged(damage)
     }
 }
 
