@@ -237,11 +237,9 @@ where
     }
 
     // This command's own --context names one of the kubeconfig.
-    let mut install_kubectl = ["credential", "install", "kubectl"].into_iter();
-    if install_kubectl
-        .try_fold(&matches, |m, name| m.subcommand_matches(name))
-        .is_some()
-    {
+    let path = std::iter::successors(matches.subcommand(), |(_, m)| m.subcommand());
+    let names = path.map(|(name, _)| name);
+    if names.eq(["credential", "install", "kubectl"]) {
         let mut before = args.iter().take_while(|arg| *arg != "kubectl");
         if before.any(|arg| arg.as_encoded_bytes().starts_with(b"--context")) {
             let message = "--context of this command names a context of the kubeconfig; choose Evermint's with EVERMINT_CONTEXT";
