@@ -82,13 +82,8 @@ async def measure(site: Site, fleet: Fleet | None, args: argparse.Namespace) -> 
         await FAULTS[name](site, name)
         if fleet:
             site.note(f"after {name}: seconds for which a deleted sandbox can call", await fleet.seconds_to_cut_off())
-    if args.upgrade_to and fleet:
-        await fleet.restart_agents(args.upgrade_to.resolve())
-        figures = await fleet.call_during(upgrade(args.upgrade_to.resolve(), site, "upgrade"))
-        for name, value in figures.items():
-            site.note(f"upgrade, agents of both releases: {name}", value)
-    elif args.upgrade_to:
-        await upgrade(args.upgrade_to.resolve(), site, "upgrade")
+    if args.upgrade_to:
+        await upgrade(args.upgrade_to.resolve(), site, fleet)
     site.note("wrong tokens", readers.wrong_tokens)
     site.note("overlapping requests", site.issuer.overlaps.value)
 

@@ -11,6 +11,7 @@ from functools import partial
 from pathlib import Path
 
 from .cluster import Replica, wait_for
+from .fleet import Fleet
 from .http import request_json
 from .issuer import Mode
 from .readers import CONNECTOR
@@ -63,21 +64,33 @@ async def replace_programs(site: Site, program: Path, replicas: list[Replica]) -
         await site.cluster.healthy_leader()
 
 
-async def upgrade(successor: Path, site: Site, name: str) -> None:
-    """Upgrades two replicas and rolls them back. Then it upgrades all, which raises the feature level."""
+async def upgrade(successor: Path, site: Site, fleet: Fleet | None) -> None:
+    """Upgrades two replicas and the agents, and rolls them back, the agents first. Then it upgrades all, which raises the feature level."""
     cluster = site.cluster
     release, old_level = cluster.program, (await cluster.status())["feature_level"]
 
     async def has_new_level() -> bool:
         return bool((await cluster.status())["feature_level"] > old_level)
 
-    async with site.measure(f"{name} and rollback"):
-        await replace_programs(site, successor, cluster.replicas[:2])
-        await replace_programs(site, release, cluster.replicas[:2])
-    async with site.measure(name):
+    async def upgrade_all() -> None:
         await replace_programs(site, successor, cluster.replicas)
         await wait_for("the new feature level", has_new_level)
         await asyncio.sleep(RECOVERY_SECONDS)
+
+    async def step(name: str, work: Coroutine[None, None, None]) -> None:
+        async with site.measure(name):
+            if not fleet:
+                return await work
+            for figure, value in (await fleet.call_during(work)).items():
+                site.note(f"{name}: {figure}", value)
+
+    await step("upgrade of two", replace_programs(site, successor, cluster.replicas[:2]))
+    if fleet:
+        await fleet.restart_agents(successor)
+        await step("upgraded agents", asyncio.sleep(5))
+        await fleet.restart_agents(release)
+    await step("rollback", replace_programs(site, release, cluster.replicas[:2]))
+    await step("upgrade", upgrade_all())
 
 
 async def stop_all(site: Site, name: str) -> None:

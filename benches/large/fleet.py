@@ -110,14 +110,13 @@ class Fleet:
         await in_parallel(over_one_connection, islice(cycle(self.cluster.serving()), PARALLEL_REQUESTS))
         return numbers
 
-    async def restart_agents(self, first_program: Path | None = None) -> None:
+    async def restart_agents(self, program: Path | None = None) -> None:
         self.close()
         self.agents = []
         for number in range(AGENTS):
             port = FIRST_AGENT_PORT + 10 * number
             command = f"""agent serve --all-sandboxes --listen 127.0.0.1:{port} --local-listen 127.0.0.1:{port + 1}
                 --ca-file evermint-agent/ca.pem --state-dir agent-{number} --identity-token-file {self.issuer.token_file.name}"""
-            program = first_program if number == 0 else None
             self.agents.append(self.cluster.spawn_client(f"agent-{number}", command.split(), program))
             await wait_for(f"agent {number}", partial(request, port + 1, "/readyz"))
 
